@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use hyper::StatusCode;
 use overlay_api::model::NodeId;
 use rustls::ClientConfig;
 
 use crate::identity::server_name;
+use crate::peers::Route;
 use crate::peers::client::{ClientError, Connection};
 use crate::peers::wire::ReplicaResponse;
-use crate::peers::{Exclusion, Route};
 
 /// Returns the node that answers at `addr`, and its replica.
 pub(super) async fn ask(
@@ -21,12 +20,4 @@ pub(super) async fn ask(
     let mut connection = Connection::open(addr, tls, server_name()).await?;
     let node = connection.node().ok_or_else(|| ClientError::NotSent("no node answers there".to_owned()))?;
     Ok((node, connection.post(route, &()).await?))
-}
-
-/// Whether the error comes from a release that lacks the routes of recovery. To a stranger, it says that it is one.
-pub(super) const fn is_earlier_release(error: &ClientError) -> bool {
-    matches!(
-        error,
-        ClientError::Excluded(Exclusion::Unknown) | ClientError::Status { status: StatusCode::NOT_FOUND, .. }
-    )
 }

@@ -9,7 +9,7 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Intent, Revision, Testimony, Witness};
 use overlay_core::cluster::model::Node;
 
-use super::client::{ask, is_earlier_release};
+use super::client::ask;
 use super::recall::Recall;
 use crate::follower::IntentLog;
 use crate::identity::{Identity, IdentityError};
@@ -185,11 +185,6 @@ fn describe(error: &ClientError) -> String {
         ClientError::Untrusted(_) | ClientError::Excluded(Exclusion::OtherCa) => {
             "its certificate is from another CA; if the CA was rotated since, its endpoints keep running, and \
              it needs a newer backup or must leave and join again"
-                .to_owned()
-        }
-        _ if is_earlier_release(error) => {
-            "its release cannot hand over its replica, and removes endpoints from networks that the \
-             managers do not have"
                 .to_owned()
         }
         _ => format!("it does not answer: {error}"),

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::client::{ask, is_earlier_release};
+use super::client::ask;
 use crate::follower::{IntentLog, ProposeError};
 use crate::identity::{Credentials, server_name};
 use crate::managers::ManagerRole;
@@ -227,12 +227,8 @@ impl RecallTask {
         let tls = self.credentials.client_config_excusing(node.id)?;
         let mut connection = Connection::open(node.api_addr(), &tls, server_name()).await?;
         anyhow::ensure!(connection.node() == Some(node.id), "another node answers there");
-        match connection.post(RECALL, &RecallRequest { manager: self.addr, epoch }).await {
-            Ok(Some(leftovers)) => Ok(leftovers),
-            Ok(None) => anyhow::bail!("it has not the new intent yet"),
-            Err(error) if is_earlier_release(&error) => Ok(Leftovers::default()),
-            Err(error) => Err(error.into()),
-        }
+        let leftovers = connection.post(RECALL, &RecallRequest { manager: self.addr, epoch }).await?;
+        leftovers.ok_or_else(|| anyhow::anyhow!("it has not the new intent yet"))
     }
 
     async fn recover(
