@@ -30,7 +30,7 @@ mod routes;
 mod tests;
 
 pub use init::{NewCluster, delete_membership, init_cluster};
-pub use leader_tasks::{AbsenceWatch, CaRotation, GossipKeyRotation, raise_to_seventh_level};
+pub use leader_tasks::{Leader, raise_to_seventh_level};
 pub use pruning::prune_removed_nodes;
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
 pub use recovery::{

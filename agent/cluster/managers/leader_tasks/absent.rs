@@ -4,18 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::membership::{Expiry, Transition, WitnessChoice};
 use overlayd_kernel::clock::since_boot;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use crate::follower::IntentLog;
+use super::leader::Leader;
 use crate::gossip::Snapshot;
 use crate::managers::ManagerRole;
-use crate::peers::Peers;
 use crate::peers::table::APPLIED;
 use crate::peers::wire::AppliedRequest;
 
@@ -23,31 +20,16 @@ use crate::peers::wire::AppliedRequest;
 const INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Watches for absent members while this manager is the leader.
-#[derive(Clone)]
-pub struct AbsenceWatch {
-    /// This node.
-    pub me: NodeId,
-    /// The intent.
-    pub log: Arc<dyn IntentLog>,
-    /// This manager, which has the records of absent nodes.
-    pub role: ManagerRole,
-    /// The other nodes.
-    pub peers: Arc<Peers>,
-    /// The facts, which tell which nodes are there.
-    pub facts: watch::Receiver<Arc<Snapshot>>,
-}
-
-impl AbsenceWatch {
-    /// Runs until the future is dropped.
-    pub async fn run(mut self) {
+impl Leader {
+    /// Watches for absent members, until the future is dropped. `role` has the records of absent nodes.
+    pub async fn watch_absences(mut self, role: ManagerRole) {
         // The replica must have the last steps of the former leader.
         while !self.log.read().await.is_ok_and(|group| self.state().0.version >= group.version) {
             sleep(INTERVAL).await;
         }
         let choice = WitnessChoice::new(&self.state().0);
         drop(self.facts.wait_for(|facts| facts.settled).await);
-        tokio::join!(self.choose_witnesses(choice), self.expire_workers(), self.finish_expiries());
+        tokio::join!(self.choose_witnesses(choice), self.expire_workers(), self.finish_expiries(&role));
     }
 
     fn state(&self) -> (Arc<Intent>, Arc<Snapshot>) {
@@ -101,9 +83,9 @@ impl AbsenceWatch {
     }
 
     /// Completes the expiries that a former leader has left undone below level 7.
-    async fn finish_expiries(&self) {
+    async fn finish_expiries(&self, role: &ManagerRole) {
         let finish = || async {
-            for command in self.role.latest_state().await?.unfinished_steps() {
+            for command in role.latest_state().await?.unfinished_steps() {
                 self.log.propose(command.clone()).await?;
                 info!(?command, "completed an interrupted change of membership");
             }

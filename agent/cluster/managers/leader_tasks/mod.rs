@@ -8,15 +8,13 @@
 //! | `ca` | completes a rotation of the cluster's CA |
 //! | `keys` | rotates the gossip keys |
 //! | `level` | raises the cluster to level 7 |
-//! | `confirmation` | asks nodes whether they have applied a version of the intent |
+//! | `leader` | what all of them work with; asks nodes whether they have applied a version of the intent |
 
 mod absent;
 mod ca;
-mod confirmation;
 mod keys;
+mod leader;
 mod level;
 
-pub use absent::AbsenceWatch;
-pub use ca::CaRotation;
-pub use keys::GossipKeyRotation;
+pub use leader::Leader;
 pub use level::raise_to_seventh_level;

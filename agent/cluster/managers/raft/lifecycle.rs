@@ -90,11 +90,7 @@ impl ManagerRole {
         let supervisor = Supervisor { me, store, connections, intent, stopped, running, status };
         // Both tasks end with the supervisor, which holds the sender of the status that they wait for.
         tasks::spawn_finite("majority", majority::monitor(role.clone(), published));
-        let leading = role.clone();
-        tasks::spawn_finite(
-            "voters",
-            role.clone().while_leading(move || voters::keep_in_sync(leading.clone())),
-        );
+        tasks::spawn_finite("voters", role.clone().while_leading(role.clone(), voters::keep_in_sync));
         (role, ManagerRoleTask { stop, task: tasks::spawn_finite("manager role", supervisor.run()) })
     }
 }

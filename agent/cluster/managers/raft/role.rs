@@ -128,16 +128,16 @@ impl ManagerRole {
         }
     }
 
-    /// Runs `task` whenever this manager is the leader. The task is dropped, at any of its awaits, when the leadership
-    /// ends.
-    pub async fn while_leading<F: Future<Output = ()>>(self, task: impl Fn() -> F) {
+    /// Runs `task` with a clone of `context` whenever this manager is the leader. The task is dropped, at any of its awaits,
+    /// when the leadership ends.
+    pub async fn while_leading<C: Clone, F: Future<Output = ()>>(self, context: C, task: impl Fn(C) -> F) {
         let mut status = self.status();
         let leads = |status: &RaftNodeStatus| status.leader == Some(self.me);
         while status.wait_for(leads).await.is_ok() {
             tokio::select! {
                 _ = status.wait_for(|status| !leads(status)) => {}
                 // A task that completes is not started again in the same term of leadership.
-                () = async { task().await; std::future::pending().await } => {}
+                () = async { task(context.clone()).await; std::future::pending().await } => {}
             }
         }
     }

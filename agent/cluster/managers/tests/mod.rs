@@ -47,7 +47,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{CaRotation, ManagerRole, ManagerRoleTask, NewCluster, init_cluster, serve};
+use super::{Leader, ManagerRole, ManagerRoleTask, NewCluster, init_cluster, serve};
 use crate::follower::testing::{network, node};
 use crate::follower::{
     Follower, IntentLog, JoinError, Majority, NewMembership, ProposeError, Renewal, add_applied_answer, join,
@@ -195,13 +195,14 @@ async fn start_node(dir: &TempDir) -> RunningNode {
         last_error: watch::Sender::new(None),
         is_unlisted: watch::Sender::default(),
     };
-    let rotation = CaRotation {
+    let leader = Leader {
         me: credentials.current().identity.node,
         log: Arc::clone(&log) as Arc<dyn IntentLog>,
         peers: Arc::new(Peers::new(Arc::clone(&credentials))),
+        facts: watch::channel(Arc::default()).1,
         applied: apply_at_once(log.watch()),
     };
-    let leading = role.clone().while_leading(move || rotation.clone().run());
+    let leading = role.clone().while_leading(leader, Leader::rotate_ca);
     let tasks = BackgroundTasks([tokio::spawn(renewal.run()), tokio::spawn(leading)]);
     RunningNode { log, role, role_task, server, credentials, tasks }
 }

@@ -26,8 +26,7 @@ use overlayd_cluster::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys,
 use overlayd_cluster::granted::GrantedFacts;
 use overlayd_cluster::identity::{Credentials, Identity};
 use overlayd_cluster::managers::{
-    self, AbsenceWatch, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask,
-    RecallTask,
+    self, EndpointOwnerLookup, Leader, ManagerRole, ManagerRoleTask, RecallTask,
 };
 use overlayd_cluster::peers::{Answers, Peers, Server, add_common_answers};
 use overlayd_cluster::store::{Key, Store};
@@ -135,10 +134,9 @@ impl Member {
             role: role.clone(),
             store: store.clone(),
         };
-        let roll_call = {
-            let (recall, facts) = (recall.clone(), gossip.watch());
-            move || recall.clone().call_roll(facts.clone())
-        };
+        let roll_call = role
+            .clone()
+            .while_leading((recall.clone(), gossip.watch()), |(recall, facts)| recall.call_roll(facts));
         let search = ManagerSearch {
             credentials: Arc::clone(&credentials),
             log: Arc::clone(&log),
@@ -154,26 +152,16 @@ impl Member {
             last_error,
             is_unlisted: watch::Sender::default(),
         };
-        let ca = CaRotation {
-            me: node,
-            log: Arc::clone(&log),
-            peers: Arc::clone(&peers),
-            applied: applied.subscribe(),
-        };
-        let keys_steward = GossipKeyRotation {
+        let leader = Leader {
             me: node,
             log: Arc::clone(&log),
             peers: Arc::clone(&peers),
             facts: gossip.watch(),
             applied: applied.subscribe(),
         };
-        let absences = AbsenceWatch {
-            me: node,
-            log: Arc::clone(&log),
-            role: role.clone(),
-            peers: Arc::clone(&peers),
-            facts: gossip.watch(),
-        };
+        let absences = role
+            .clone()
+            .while_leading((leader.clone(), role.clone()), |(leader, role)| leader.watch_absences(role));
         let lag_watch = LagWatch {
             me: node,
             intent: log.watch(),
@@ -181,10 +169,6 @@ impl Member {
             facts: gossip.watch(),
             peers: Arc::clone(&peers),
             lag: watch::Sender::new(None),
-        };
-        let raise_level = {
-            let log = Arc::clone(&log);
-            move || managers::raise_to_seventh_level(Arc::clone(&log))
         };
         let lag = lag_watch.lag.subscribe();
         let lockout_watch = LockoutWatch::new(node, &renewal, gossip.watch())?;
@@ -206,19 +190,22 @@ impl Member {
             tasks::spawn("address", address_watch.run(Arc::clone(&log))),
             tasks::spawn_finite("recall", recall.run()),
             tasks::spawn("manager search", search.run()),
-            tasks::spawn_finite("roll call", role.clone().while_leading(roll_call)),
+            tasks::spawn_finite("roll call", roll_call),
             tasks::spawn(
                 "removed nodes",
                 managers::prune_removed_nodes(node, Arc::clone(&log), store.clone()),
             ),
-            tasks::spawn_finite("level", role.clone().while_leading(raise_level)),
+            tasks::spawn_finite(
+                "level",
+                role.clone().while_leading(Arc::clone(&log), managers::raise_to_seventh_level),
+            ),
             tasks::spawn("certificate", renewal.run()),
             tasks::spawn_finite(
                 "gossip keys",
-                role.clone().while_leading(move || keys_steward.clone().run()),
+                role.clone().while_leading(leader.clone(), Leader::rotate_gossip_keys),
             ),
-            tasks::spawn_finite("CA rotation", role.clone().while_leading(move || ca.clone().run())),
-            tasks::spawn_finite("absent members", role.clone().while_leading(move || absences.clone().run())),
+            tasks::spawn_finite("CA rotation", role.clone().while_leading(leader, Leader::rotate_ca)),
+            tasks::spawn_finite("absent members", absences),
         ];
         let intent = log.watch();
         info!(node = %node.short(), addr = %addresses.advertised, "started the membership");

@@ -7,15 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, Intent};
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::confirmation::unconfirmed;
-use crate::follower::IntentLog;
-use crate::peers::Peers;
+use super::leader::Leader;
 
 /// The pause before the nodes are asked again, or a failed command is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,22 +35,9 @@ fn next_step(intent: &Intent) -> Option<Step> {
     all_renewed.then_some(Step { command: Command::DropCa { cert }, needs_confirmation: false })
 }
 
-/// Completes rotations of the CA while this manager is the leader.
-#[derive(Clone)]
-pub struct CaRotation {
-    /// This node.
-    pub me: NodeId,
-    /// The intent.
-    pub log: Arc<dyn IntentLog>,
-    /// The other nodes.
-    pub peers: Arc<Peers>,
-    /// The version of the intent that this node has applied to its kernel.
-    pub applied: watch::Receiver<u64>,
-}
-
-impl CaRotation {
-    /// Takes each step of a rotation as soon as possible, until the future is dropped.
-    pub async fn run(self) {
+impl Leader {
+    /// Takes each step of a rotation of the CA as soon as possible, until the future is dropped.
+    pub async fn rotate_ca(self) {
         let mut intents = self.log.watch();
         let mut waited_for = Vec::new();
         loop {
@@ -67,7 +50,7 @@ impl CaRotation {
             };
             if needs_confirmation {
                 let all = intent.nodes.values().cloned().collect();
-                let missing = unconfirmed(self.me, &self.peers, &self.applied, all, intent.version).await;
+                let missing = self.unconfirmed(all, intent.version).await;
                 if !missing.is_empty() {
                     if missing != waited_for {
                         warn!(nodes = ?missing, "the CA's rotation waits for nodes that do not trust the next CA yet");

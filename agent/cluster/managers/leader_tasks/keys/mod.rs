@@ -11,17 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::hex;
-use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, GossipKeys, Intent, SecretString};
 use overlayd_kernel::clock::unix_seconds;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::confirmation::unconfirmed;
-use crate::follower::IntentLog;
-use crate::gossip::Snapshot;
-use crate::peers::Peers;
+use super::leader::Leader;
 
 /// How long a key is used, in seconds.
 const KEY_LIFETIME: u64 = 12 * 60 * 60;
@@ -61,24 +57,9 @@ fn next_step(gossip: &GossipKeys, now: u64, generate_key: impl FnOnce() -> Secre
     }
 }
 
-/// Rotates the gossip keys while this manager is the leader.
-#[derive(Clone)]
-pub struct GossipKeyRotation {
-    /// This node.
-    pub me: NodeId,
-    /// The intent.
-    pub log: Arc<dyn IntentLog>,
-    /// The other nodes.
-    pub peers: Arc<Peers>,
-    /// The facts, which tell which nodes are alive.
-    pub facts: watch::Receiver<Arc<Snapshot>>,
-    /// The version of the intent that this node has applied to its kernel.
-    pub applied: watch::Receiver<u64>,
-}
-
-impl GossipKeyRotation {
-    /// Takes each step of a rotation when it is due, until the future is dropped.
-    pub async fn run(mut self) {
+impl Leader {
+    /// Takes each step of a rotation of the gossip keys when it is due, until the future is dropped.
+    pub async fn rotate_gossip_keys(mut self) {
         // Until then, it is unknown which nodes are alive and must confirm.
         drop(self.facts.wait_for(|facts| facts.settled).await);
         let mut intents = self.log.watch();
@@ -94,14 +75,15 @@ impl GossipKeyRotation {
                 continue;
             };
             let skips_confirmation = !step.needs_confirmation || refused.as_ref() == Some(&step.command);
-            if skips_confirmation || self.confirm(&mut intents, intent.version, &step, &mut urgent).await {
-                refused = self.propose(step.command).await.err();
+            if skips_confirmation || self.confirm_keys(&mut intents, intent.version, &step, &mut urgent).await
+            {
+                refused = self.propose_key_step(step.command).await.err();
             }
         }
     }
 
     /// Returns the command if it failed.
-    async fn propose(&self, command: Command) -> Result<(), Command> {
+    async fn propose_key_step(&self, command: Command) -> Result<(), Command> {
         let Err(error) = self.log.propose(command.clone()).await else {
             info!(step = ?command, "the rotation of the gossip keys has made a step");
             return Ok(());
@@ -114,7 +96,7 @@ impl GossipKeyRotation {
 
     /// Waits until every live node has applied `version`, the first version of the intent in which this step was due,
     /// or until the time is over. Returns `false` if the step is no longer due.
-    async fn confirm(
+    async fn confirm_keys(
         &self,
         intents: &mut watch::Receiver<Arc<Intent>>,
         version: u64,
@@ -151,7 +133,7 @@ impl GossipKeyRotation {
             let intent = Arc::clone(&self.log.watch().borrow());
             let nodes = intent.nodes.values().filter(|node| node.id == self.me || alive.contains(&node.id));
             let nodes = nodes.cloned().collect();
-            let unconfirmed = unconfirmed(self.me, &self.peers, &self.applied, nodes, version).await;
+            let unconfirmed = self.unconfirmed(nodes, version).await;
             if unconfirmed.is_empty() {
                 return;
             }

@@ -7,12 +7,13 @@ use overlay_core::cluster::model::Node;
 
 use super::*;
 use crate::follower::testing::{initial, node};
-use crate::follower::{ManagerLink, ProposeError};
+use crate::follower::{IntentLog, ManagerLink, ProposeError};
+use crate::gossip::Snapshot;
 use crate::managers::init_cluster;
 use crate::managers::raft::read_state;
 use crate::managers::tests::peers::serve_worker;
 use crate::managers::tests::{Manager, credentials_of, wait_until};
-use crate::peers::RaftGroupStatus;
+use crate::peers::{Peers, RaftGroupStatus};
 use crate::store::Store;
 
 const KEY: &str = "new";
@@ -115,7 +116,7 @@ async fn every_live_node_confirms_each_step() {
     manager.log.propose(Command::PutNode(worker.clone())).await.unwrap();
     let me = manager.cluster.identity.node;
     let alive = BTreeSet::from([me, worker.id]);
-    let rotation = GossipKeyRotation {
+    let rotation = Leader {
         me,
         log: Arc::clone(&manager.log) as Arc<dyn IntentLog>,
         peers: Arc::new(Peers::new(credentials_of(&manager.cluster.identity))),
@@ -128,7 +129,7 @@ async fn every_live_node_confirms_each_step() {
         applied: watch::channel(u64::MAX).1,
     };
     let first = manager.log.watch().borrow().cluster.as_ref().unwrap().gossip.current;
-    let _rotation = tokio::spawn(rotation.run());
+    let _rotation = tokio::spawn(rotation.rotate_gossip_keys());
     manager.log.propose(Command::RequestGossipKeyRotation).await.unwrap();
 
     let idle = applied.receiver_count();
@@ -198,7 +199,7 @@ async fn rotation_time_during_changes(behind: Option<usize>) -> Duration {
     let me = identity.node;
     let applied = watch::Sender::new(0);
     let snapshot = Snapshot { alive: BTreeSet::from([me]).into(), settled: true, ..Snapshot::default() };
-    let rotation = GossipKeyRotation {
+    let rotation = Leader {
         me,
         log: Arc::clone(&log) as Arc<dyn IntentLog>,
         peers: Arc::new(Peers::new(credentials_of(&identity))),
@@ -208,7 +209,7 @@ async fn rotation_time_during_changes(behind: Option<usize>) -> Duration {
     log.propose(Command::RequestGossipKeyRotation).await.unwrap();
     let started = Instant::now();
     let first = log.watch().borrow().cluster.as_ref().unwrap().gossip.current;
-    let rotation = tokio::spawn(rotation.run());
+    let rotation = tokio::spawn(rotation.rotate_gossip_keys());
     let changes = {
         let log = Arc::clone(&log);
         tokio::spawn(async move {
