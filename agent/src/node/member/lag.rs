@@ -1,7 +1,6 @@
 //! Finds out whether this node has missed a change of the policies. While it follows no manager, only other nodes can tell.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,12 +8,11 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Intent, Position};
 use overlay_core::cluster::model::Node;
 use overlay_core::policies::Lag;
-use overlayd_cluster::follower::ManagerLink;
-use overlayd_cluster::gossip::Snapshot;
-use overlayd_cluster::peers::Peers;
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+
+use crate::node::state::MemberHandle;
 
 /// How often the task looks whether the node follows a manager again, and whether further nodes have come up.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,11 +22,7 @@ const WITNESSES: usize = 5;
 
 /// The task that asks.
 pub(super) struct LagWatch {
-    pub(super) me: NodeId,
-    pub(super) intent: watch::Receiver<Arc<Intent>>,
-    pub(super) manager: watch::Receiver<ManagerLink>,
-    pub(super) facts: watch::Receiver<Arc<Snapshot>>,
-    pub(super) peers: Arc<Peers>,
+    pub(super) member: MemberHandle,
     pub(super) lag: watch::Sender<Option<Lag>>,
 }
 
@@ -39,9 +33,9 @@ impl LagWatch {
             let mut asked = BTreeSet::new();
             while Instant::now() < end {
                 sleep(INTERVAL).await;
-                if self.manager.borrow().brings_changes() {
+                if self.member.manager.borrow().brings_changes() {
                     self.lag.send_replace(None);
-                    drop(self.manager.wait_for(|link| !link.brings_changes()).await);
+                    drop(self.member.manager.wait_for(|link| !link.brings_changes()).await);
                 } else {
                     self.ask_witnesses(&mut asked).await;
                 }
@@ -50,7 +44,7 @@ impl LagWatch {
     }
 
     async fn ask_witnesses(&self, asked: &mut BTreeSet<NodeId>) {
-        let intent = Arc::clone(&self.intent.borrow());
+        let intent = self.member.intent();
         let mut witnesses = self.candidates(&intent);
         witnesses.retain(|node| !asked.contains(&node.id));
         witnesses.truncate(WITNESSES.saturating_sub(asked.len()));
@@ -59,7 +53,7 @@ impl LagWatch {
     }
 
     async fn ask(&self, witness: &Node, intent: &Intent) {
-        let answer = self.peers.ask_for_policies(witness, Position::of(intent), Duration::ZERO).await;
+        let answer = self.member.peers.ask_for_policies(witness, Position::of(intent), Duration::ZERO).await;
         if let Some(lag) = Lag::of(intent, &witness.hostname, &answer) {
             self.lag.send_replace(Some(lag));
         }
@@ -67,10 +61,10 @@ impl LagWatch {
 
     /// The live nodes in random order. A host that was off for long lacks the key for gossip and hears none, so it tries all.
     fn candidates<'a>(&self, intent: &'a Intent) -> Vec<&'a Node> {
-        let snapshot = Arc::clone(&self.facts.borrow());
+        let snapshot = self.member.snapshot();
         let hears_none = snapshot.settled && snapshot.alive.len() <= 1;
         let is_witness =
-            |node: &&Node| node.id != self.me && (hears_none || snapshot.alive.contains(&node.id));
+            |node: &&Node| node.id != self.member.node && (hears_none || snapshot.alive.contains(&node.id));
         let mut nodes = Vec::from_iter(intent.nodes.values().filter(is_witness));
         nodes.shuffle(&mut rand::rng());
         nodes

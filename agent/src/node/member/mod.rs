@@ -18,7 +18,6 @@ use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::cluster::model::Node;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
-use overlay_core::policies::Lag;
 use overlayd_cluster::follower::{
     Follower, IntentLog, ManagerSearch, ProposeError, Renewal, add_applied_answer, stored_intent,
 };
@@ -42,7 +41,7 @@ use self::address::AddressWatch;
 use self::lag::LagWatch;
 use self::lockout::LockoutWatch;
 use crate::error::internal;
-use crate::node::state::{AddressState, MemberHandle};
+use crate::node::state::MemberHandle;
 
 /// The interval at which this node checks its description and proposes a changed one.
 const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
@@ -55,27 +54,19 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The running membership.
 pub struct Member {
-    node: NodeId,
+    handle: MemberHandle,
     addresses: Addresses,
-    address: watch::Receiver<AddressState>,
     /// Makes the watch of the address look again.
     check_address: Arc<Notify>,
     follower: Arc<Follower>,
-    role: ManagerRole,
     role_task: ManagerRoleTask,
     server: Server,
-    peers: Arc<Peers>,
     /// The version of the intent that this node has applied to the kernel.
     applied: watch::Sender<u64>,
-    lag: watch::Receiver<Option<Lag>>,
-    unreached_managers: watch::Receiver<Vec<String>>,
     gossip: Gossip,
     intent: watch::Receiver<Arc<Intent>>,
     /// The intent that counts in its place while this node is locked out.
     lockout: watch::Receiver<Option<Arc<Intent>>>,
-    facts: GrantedFacts,
-    /// Why this node's certificate cannot be renewed, if renewal fails.
-    certificate_error: watch::Receiver<Option<String>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -95,9 +86,8 @@ impl Member {
         let node = identity.node;
         let credentials = Credentials::with_former(identity, store.get(Key::FormerIdentity)?.as_ref())?;
         let address_watch = AddressWatch::new(config, store, &credentials).await?;
-        let address = address_watch.state.subscribe();
         let check_address = Arc::clone(&address_watch.wake);
-        let addresses = address.borrow().addresses;
+        let addresses = address_watch.state.borrow().addresses;
         let listen = SocketAddr::new(addresses.listen, config.api_port);
         let follower = Arc::new(Follower::start(store.clone(), Arc::clone(&credentials), seeds)?);
         let log: Arc<dyn IntentLog> = Arc::<Follower>::clone(&follower);
@@ -125,8 +115,6 @@ impl Member {
         let peers = Arc::new(Peers::of_member(Arc::clone(&credentials), &server, gossip.watch()));
         let facts = GrantedFacts::new(gossip.watch(), log.watch());
         drop(facts_cell.set(facts.clone()));
-        let last_error = watch::Sender::new(None);
-        let certificate_error = last_error.subscribe();
         let recall = RecallTask {
             addr: SocketAddr::new(addresses.advertised, config.api_port),
             credentials: Arc::clone(&credentials),
@@ -143,13 +131,12 @@ impl Member {
             configured: config.join_managers.clone(),
             unreached: watch::Sender::default(),
         };
-        let unreached_managers = search.unreached.subscribe();
         let renewal = Renewal {
             credentials,
             log: Arc::clone(&log),
             raft: Box::new(role.clone()),
             store: store.clone(),
-            last_error,
+            last_error: watch::Sender::default(),
             is_unlisted: watch::Sender::default(),
         };
         let leader = Leader {
@@ -162,31 +149,29 @@ impl Member {
         let absences = role
             .clone()
             .while_leading((leader.clone(), role.clone()), |(leader, role)| leader.watch_absences(role));
-        let lag_watch = LagWatch {
-            me: node,
-            intent: log.watch(),
-            manager: follower.status(),
-            facts: gossip.watch(),
-            peers: Arc::clone(&peers),
-            lag: watch::Sender::new(None),
+        let lag = watch::Sender::default();
+        let handle = MemberHandle {
+            node,
+            address: address_watch.state.subscribe(),
+            log: Arc::clone(&log),
+            facts,
+            manager: log.status(),
+            role: role.clone(),
+            peers,
+            pinger: gossip.pinger(),
+            applied: applied.subscribe(),
+            lag: lag.subscribe(),
+            unreached_managers: search.unreached.subscribe(),
+            certificate_error: renewal.last_error.subscribe(),
         };
-        let lag = lag_watch.lag.subscribe();
+        let facts_key = Signer::load_or_create(store)?.public_key();
         let lockout_watch = LockoutWatch::new(node, &renewal, gossip.watch())?;
         let lockout = lockout_watch.intent();
         let tasks = vec![
             tasks::spawn("lockout", lockout_watch.run()),
-            tasks::spawn("lag", lag_watch.run()),
+            tasks::spawn("lag", LagWatch { member: handle.clone(), lag }.run()),
             tasks::spawn("gossip peers", update_gossip(log.watch(), peers_sender, keys_sender)),
-            tasks::spawn(
-                "description",
-                update_description(
-                    config.clone(),
-                    node,
-                    addresses.advertised,
-                    Signer::load_or_create(store)?.public_key(),
-                    Arc::clone(&log),
-                ),
-            ),
+            tasks::spawn("description", update_description(config.clone(), handle.clone(), facts_key)),
             tasks::spawn("address", address_watch.run(Arc::clone(&log))),
             tasks::spawn_finite("recall", recall.run()),
             tasks::spawn("manager search", search.run()),
@@ -210,23 +195,16 @@ impl Member {
         let intent = log.watch();
         info!(node = %node.short(), addr = %addresses.advertised, "started the membership");
         Ok(Some(Self {
-            node,
+            handle,
             addresses,
-            address,
             check_address,
             follower,
-            role,
             role_task,
             server,
-            peers,
             applied,
-            lag,
-            unreached_managers,
             gossip,
             intent,
             lockout,
-            facts,
-            certificate_error,
             tasks,
         }))
     }
@@ -261,7 +239,7 @@ impl Member {
 
     /// This node's id.
     pub const fn node(&self) -> NodeId {
-        self.node
+        self.handle.node
     }
 
     /// The address that this node advertises.
@@ -280,7 +258,7 @@ impl Member {
     /// # Errors
     /// None was found, or this host is a clone.
     pub fn check_underlay(&self, found: anyhow::Result<Underlay>) -> anyhow::Result<Underlay> {
-        let is_node = self.address.borrow().problem().is_none();
+        let is_node = self.handle.address.borrow().problem().is_none();
         if found.is_ok() != is_node {
             self.check_address.notify_one();
         }
@@ -291,7 +269,7 @@ impl Member {
 
     /// Whether the membership must start again, with another address or as a clone.
     pub fn needs_restart(&self) -> bool {
-        self.address.borrow().needs_restart
+        self.handle.address.borrow().needs_restart
     }
 
     /// Records that the kernel has this version of the intent, and wakes those who wait for it.
@@ -317,25 +295,12 @@ impl Member {
 
     /// The newest facts that this node has, as far as the intent grants them.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        self.facts.snapshot()
+        self.handle.facts.snapshot()
     }
 
     /// Returns a handle for code that reads the state or proposes commands.
     pub fn handle(&self) -> MemberHandle {
-        MemberHandle {
-            node: self.node,
-            address: self.address.clone(),
-            log: Arc::<Follower>::clone(&self.follower),
-            facts: self.facts.clone(),
-            manager: self.follower.status(),
-            role: self.role.clone(),
-            peers: Arc::clone(&self.peers),
-            pinger: self.gossip.pinger(),
-            applied: self.applied.subscribe(),
-            lag: self.lag.clone(),
-            unreached_managers: self.unreached_managers.clone(),
-            certificate_error: self.certificate_error.clone(),
-        }
+        self.handle.clone()
     }
 
     /// Waits until the intent or the facts have changed since the last call, or the state of the address. Returns whether
@@ -345,11 +310,11 @@ impl Member {
         tokio::select! {
             _ = self.intent.changed() => {}
             _ = self.lockout.changed() => {}
-            () = self.facts.changed() => {}
-            _ = self.address.changed() => return true,
+            () = self.handle.facts.changed() => {}
+            _ = self.handle.address.changed() => return true,
         }
         self.intent.mark_unchanged();
-        self.facts.mark_unchanged();
+        self.handle.facts.mark_unchanged();
         false
     }
 
@@ -359,7 +324,7 @@ impl Member {
         for task in self.tasks {
             task.abort();
         }
-        self.role.hand_over().await;
+        self.handle.role.hand_over().await;
         if !hold.is_zero() {
             self.gossip.leave(hold).await;
         }
@@ -441,13 +406,9 @@ fn gossip_keys(intent: &Intent) -> Result<Keys, ApiError> {
 
 /// Proposes a new description of this node when the one that the managers have is outdated: after an upgrade, or when
 /// the subnets of this node's interfaces have changed.
-async fn update_description(
-    config: Config,
-    node: NodeId,
-    addr: IpAddr,
-    key: FactsKey,
-    log: Arc<dyn IntentLog>,
-) {
+async fn update_description(config: Config, member: MemberHandle, key: FactsKey) {
+    let MemberHandle { node, log, address, .. } = member;
+    let addr = address.borrow().addresses.advertised;
     let mut tick = tokio::time::interval(DESCRIPTION_INTERVAL);
     let mut intents = log.watch();
     let has_other_version = |known: &Node| known.version != version::current();
