@@ -25,11 +25,7 @@ pub(super) async fn monitor(role: ManagerRole, published: watch::Sender<Majority
         if !majority.is_lost() {
             since = unix_seconds();
         }
-        published.send_if_modified(|current| {
-            let is_new = *current != majority;
-            *current = majority;
-            is_new
-        });
+        published.send_if_modified(|current| std::mem::replace(current, majority) != *current);
         if timeout(CHECK_INTERVAL, status.wait_for(|status| !status.running)).await.is_ok() {
             published.send_replace(Majority::Unknown);
             since = unix_seconds();

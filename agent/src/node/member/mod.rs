@@ -106,12 +106,8 @@ impl Member {
         )
         .await?;
         debug_assert!(server.unanswered().is_empty(), "no handler for {:?}", server.unanswered());
-        let intent = Arc::clone(&log.watch().borrow());
-        let (peers_sender, peers_receiver) = watch::channel(GossipPeer::all_of(&intent));
-        let (keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
-        let gossip =
-            start_gossip(config, store, Arc::clone(&credentials), addresses, peers_receiver, keys_receiver)
-                .await?;
+        let (gossip, keep_gossip_current) =
+            start_gossip(config, store, Arc::clone(&credentials), addresses, log.watch()).await?;
         let peers = Arc::new(Peers::of_member(Arc::clone(&credentials), &server, gossip.watch()));
         let facts = GrantedFacts::new(gossip.watch(), log.watch());
         drop(facts_cell.set(facts.clone()));
@@ -170,7 +166,7 @@ impl Member {
         let tasks = vec![
             tasks::spawn("lockout", lockout_watch.run()),
             tasks::spawn("lag", LagWatch { member: handle.clone(), lag }.run()),
-            tasks::spawn("gossip peers", update_gossip(log.watch(), peers_sender, keys_sender)),
+            tasks::spawn("gossip peers", keep_gossip_current),
             tasks::spawn("description", update_description(config.clone(), handle.clone(), facts_key)),
             tasks::spawn("address", address_watch.run(Arc::clone(&log))),
             tasks::spawn_finite("recall", recall.run()),
@@ -223,12 +219,10 @@ impl Member {
             return Ok(());
         }
         let addresses = address.addresses;
-        let intent = stored_intent(store)?;
+        let intent = Arc::new(stored_intent(store)?);
         let underlay = Netlink::open()?.underlay(addresses.listen, addresses.advertised).await?;
-        let (_peers_sender, peers_receiver) = watch::channel(GossipPeer::all_of(&intent));
-        let (_keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
-        let gossip =
-            start_gossip(config, store, credentials, addresses, peers_receiver, keys_receiver).await?;
+        let (_, intents) = watch::channel(Arc::clone(&intent));
+        let (gossip, _never_updated) = start_gossip(config, store, credentials, addresses, intents).await?;
         gossip.announce(node_fact(&underlay), Default::default());
         let has_all = |snapshot: &Snapshot| snapshot.synced && snapshot.alive.len() >= intent.nodes.len();
         drop(tokio::time::timeout(WITHDRAW_TIMEOUT, gossip.watch().wait_for(|now| has_all(now))).await);
@@ -349,14 +343,16 @@ pub fn node_fact(underlay: &Underlay) -> NodeFact {
     NodeFact::new(underlay.advertised, underlay.mtu, version::current())
 }
 
+/// Returns gossip, and the task that passes later `intents` on to it.
 async fn start_gossip(
     config: &Config,
     store: &Store,
     credentials: Arc<Credentials>,
     addresses: Addresses,
-    peers: watch::Receiver<Vec<GossipPeer>>,
-    keys: watch::Receiver<Keys>,
-) -> Result<Gossip, ApiError> {
+    intents: watch::Receiver<Arc<Intent>>,
+) -> Result<(Gossip, impl Future<Output = ()> + use<>), ApiError> {
+    let peers = watch::Sender::new(GossipPeer::all_of(&intents.borrow()));
+    let keys = watch::Sender::new(gossip_keys(&intents.borrow())?);
     let Addresses { advertised, listen } = addresses;
     let is_suspended = credentials.suspension().is_some();
     let gossip = GossipConfig {
@@ -365,12 +361,13 @@ async fn start_gossip(
         signer: Signer::load_or_create(store)?,
         bind: SocketAddr::new(listen, config.gossip_port),
         advertise: SocketAddr::new(advertised, config.gossip_port),
-        keys,
+        keys: keys.subscribe(),
         credentials,
         starts_silent: is_suspended
             || Netlink::open().map_err(internal)?.underlay(listen, advertised).await.is_err(),
     };
-    Gossip::start(gossip, peers).await.map_err(internal)
+    let gossip = Gossip::start(gossip, peers.subscribe()).await.map_err(internal)?;
+    Ok((gossip, update_gossip(intents, peers, keys)))
 }
 
 /// Updates gossip's peers and keys when the intent changes.
@@ -383,14 +380,7 @@ async fn update_gossip(
         let now = Arc::clone(&intent.borrow_and_update());
         peers.send_replace(GossipPeer::all_of(&now));
         match gossip_keys(&now) {
-            Ok(now) => {
-                keys.send_if_modified(|known| {
-                    *known != now && {
-                        *known = now;
-                        true
-                    }
-                });
-            }
+            Ok(now) => _ = keys.send_if_modified(|known| std::mem::replace(known, now) != *known),
             Err(error) => warn!(%error, "gossip continues with the previous keys"),
         }
         if intent.changed().await.is_err() {
