@@ -18,8 +18,7 @@ use super::config::{GossipConfig, GossipPeer};
 use super::exchange::{self, EXCHANGE_TIMEOUT, NodeHandle};
 use super::hearsay::MemberIdentity;
 use super::keys::Keys;
-use super::messages::Command;
-use super::node::{Input, Node, Output};
+use super::node::{Command, Input, Node, Output};
 use super::seal::{Freshness, MAX_DATAGRAM};
 use super::server::ExchangeServer;
 use super::snapshot::Snapshot;
@@ -119,9 +118,7 @@ impl Driver {
             let wake = self.node.next_wake().map(|at| self.started + at);
             let input = tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(Command::Announce(fact, endpoints)) => Input::Announce(fact, endpoints),
-                    Some(Command::Leave(hold)) => Input::Leave(hold),
-                    Some(Command::Liveness(liveness)) => Input::Liveness(liveness),
+                    Some(Command::Input(input)) => input,
                     Some(Command::Ping(node, since, reply)) => {
                         let was_heard = self.node.heard_at(node).is_some_and(|at| self.started + at >= since);
                         if reply.send(was_heard).is_err() || was_heard {
@@ -129,7 +126,6 @@ impl Driver {
                         }
                         Input::Ping(node)
                     }
-                    Some(Command::ExchangeServed) => Input::ExchangeServed,
                     Some(Command::Exchange(request)) => {
                         let outputs = self.node.handle_exchange(request, self.started.elapsed());
                         self.execute(outputs).await;
@@ -166,8 +162,8 @@ impl Driver {
     /// other node could hear of them yet.
     async fn first_announcement(&mut self) -> Option<Input> {
         loop {
-            if let Command::Announce(fact, endpoints) = self.commands.recv().await? {
-                return Some(Input::Announce(fact, endpoints));
+            if let Command::Input(input @ Input::Announce(..)) = self.commands.recv().await? {
+                return Some(input);
             }
         }
     }

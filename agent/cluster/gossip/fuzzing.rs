@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 
 use super::exchange::{NodeHandle, initiate, respond};
 use super::hearsay::MemberIdentity;
-use super::messages::{Command, Offer};
-use super::node::{Input, Node};
+use super::messages::Offer;
+use super::node::{Command, Input, Node};
 use super::samples::{addr, by_id, endpoint, fact, keys, node, peer, signature, signer};
 use super::snapshot::Snapshot;
 

@@ -1,33 +1,11 @@
-//! The messages to the task that owns the node's state, and the data that two nodes send each other in an exchange.
+//! What an exchange asks of the task that owns the node's state, and the data that two nodes send each other in an exchange.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use overlay_api::model::NodeId;
-use overlay_core::cluster::facts::{Delta, NodeFact, OwnEndpoints, Version};
-use overlay_core::cluster::reachability::Liveness;
+use overlay_core::cluster::facts::{Delta, Version};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::hearsay::MemberIdentity;
 use super::signing::FactsSignature;
-
-/// A message to the task that owns the node's state.
-pub(super) enum Command {
-    /// Announces all facts of this node.
-    Announce(Box<NodeFact>, OwnEndpoints),
-    /// Announces that this node stops, and will be back within this time.
-    Leave(Duration),
-    /// Tells whether the other nodes' data paths answer.
-    Liveness(BTreeMap<NodeId, Liveness>),
-    /// Returns whether a datagram of this node has arrived since that time. If not, it is asked for one.
-    Ping(NodeId, Instant, oneshot::Sender<bool>),
-    /// A request from an exchange that is running.
-    Exchange(ExchangeRequest),
-    /// An exchange that another node started has succeeded.
-    ExchangeServed,
-}
 
 /// What an exchange needs from the node's state. Each request contains the channel for the answer.
 pub(super) enum ExchangeRequest {

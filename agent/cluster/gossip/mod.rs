@@ -44,9 +44,9 @@
 //! | `hearsay` | identifies members, and decides what this node believes about them |
 //! | `membership` | configures and wraps the SWIM library |
 //! | `timers` | orders the node's timers |
-//! | `messages` | defines the messages to the task that owns the node's state, and the data of an exchange |
-//! | `ping` | finds out whether datagrams pass to another node |
+//! | `messages` | defines the requests and the data of an exchange |
 //! | `node` | makes all decisions, as a state machine without sockets and clock |
+//! | `ping` | finds out whether datagrams pass to another node |
 //! | `exchange` | speaks the anti-entropy protocol over any stream |
 //! | `server` | accepts exchanges from other nodes, and limits how many run at a time |
 //! | `driver` | connects the state machine with sockets, TLS and the clock |
@@ -97,8 +97,9 @@ use tokio::task::JoinHandle;
 pub use config::{GossipConfig, GossipPeer};
 use driver::Driver;
 pub use keys::Keys;
-use messages::Command;
 use node::push_pull::PUSH_DURATION;
+
+use self::node::{Command, Input};
 pub use ping::Pinger;
 pub use signing::{FactsKey, Signer};
 pub use snapshot::{Counters, Snapshot};
@@ -140,12 +141,12 @@ impl Gossip {
     /// previous boot, and withdraw those that this call does not repeat.
     pub fn announce(&self, node: NodeFact, endpoints: OwnEndpoints) {
         // The driver ends before its handle only if it has panicked, and `stop` reports that.
-        let _ = self.commands.send(Command::Announce(Box::new(node), endpoints));
+        let _ = self.commands.send(Command::Input(Input::Announce(Box::new(node), endpoints)));
     }
 
     /// Tells whether the other nodes' data paths answer. That decides whose facts are shown.
     pub fn set_liveness(&self, liveness: BTreeMap<NodeId, Liveness>) {
-        let _ = self.commands.send(Command::Liveness(liveness));
+        let _ = self.commands.send(Command::Input(Input::Liveness(liveness)));
     }
 
     /// Returns a way to try the gossip port of other nodes.
@@ -161,7 +162,7 @@ impl Gossip {
     /// Tells the other nodes that this one will be back within the time `hold`. Call this before the agent restarts: its data
     /// path keeps running meanwhile. Nothing may be announced afterwards.
     pub async fn leave(&self, hold: Duration) {
-        let _ = self.commands.send(Command::Leave(hold));
+        let _ = self.commands.send(Command::Input(Input::Leave(hold)));
         self.wait_until_pushed().await;
     }
 

@@ -7,7 +7,7 @@ use overlay_core::cluster::facts::Knock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::messages::Command;
+use super::node::Command;
 
 /// The pauses between the attempts, in milliseconds.
 const PAUSES_MS: [u64; 8] = [50, 200, 250, 500, 500, 500, 1000, 0];

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::messages::{Command, Comparison, ExchangeRequest, Offer, StateDigest};
+use super::messages::{Comparison, ExchangeRequest, Offer, StateDigest};
+use super::node::{Command, Input};
 use super::signing::FactsSignature;
 
 /// How long an exchange may take, including the time that it waits for other exchanges.
@@ -78,7 +79,7 @@ impl NodeHandle {
     pub(super) fn count_served(&self) {
         if let Some(commands) = self.commands.upgrade() {
             // This fails only while gossip is being stopped. Nobody reads the counters then.
-            let _ = commands.send(Command::ExchangeServed);
+            let _ = commands.send(Command::Input(Input::ExchangeServed));
         }
     }
 }

@@ -27,8 +27,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 pub(crate) use self::crowd::Crowd;
 use super::exchange::{EXCHANGE_TIMEOUT, NodeHandle};
-use super::messages::Command;
-use super::node::SYNC_INTERVAL_MS;
+use super::node::{Command, SYNC_INTERVAL_MS};
 use super::seal::MAX_DATAGRAM;
 use super::server::ExchangeServer;
 use super::{GossipPeer, Keys, Signer, driver};

@@ -8,13 +8,25 @@ use std::time::Duration;
 use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::{NodeFact, OwnEndpoints};
 use overlay_core::cluster::reachability::Liveness;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::gossip::config::GossipPeer;
 use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::keys::Keys;
-use crate::gossip::messages::Offer;
+use crate::gossip::messages::{ExchangeRequest, Offer};
 use crate::gossip::seal::OpenError;
 use crate::gossip::snapshot::Snapshot;
+
+/// A message to the task that owns the node's state.
+pub(in crate::gossip) enum Command {
+    /// Passes this on to the node.
+    Input(Input),
+    /// Returns whether a datagram of this node has arrived since that time. If not, it is asked for one.
+    Ping(NodeId, Instant, oneshot::Sender<bool>),
+    /// A request from an exchange that is running.
+    Exchange(ExchangeRequest),
+}
 
 /// An event that the driver passes to the node.
 pub(in crate::gossip) enum Input {

@@ -50,7 +50,7 @@ use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::io::ReceiveError;
-pub(super) use self::io::{Input, Output};
+pub(super) use self::io::{Command, Input, Output};
 use self::verdicts::Verdicts;
 use super::config::GossipPeer;
 use super::hearsay::MemberIdentity;

@@ -10,8 +10,7 @@ use super::size::{ENDPOINTS, all_facts, endpoints};
 use super::world::{addr, id};
 use crate::gossip::exchange::{NodeHandle, initiate, respond};
 use crate::gossip::hearsay::MemberIdentity;
-use crate::gossip::messages::Command;
-use crate::gossip::node::{Input, Node};
+use crate::gossip::node::{Command, Input, Node};
 use crate::gossip::samples::{by_id, fact, keys, peer, signer};
 use crate::gossip::snapshot::Snapshot;
 
