@@ -28,44 +28,31 @@ impl FollowFailure {
     }
 }
 
-/// Whether another manager may be asked after one failed.
-pub(super) enum AfterFailure {
-    /// The failed manager did not execute the request, so another one may be asked.
-    TryNext(ProposeError),
-    /// The failed manager may have executed the request, or every manager would give the same answer.
-    GiveUp(ProposeError),
+/// Whether another manager may be asked, because the failed one did not execute the request. Otherwise it may have, or every
+/// manager would give the same answer.
+pub(super) const fn may_try_next(error: &ClientError) -> bool {
+    error.is_unprocessed()
+        || matches!(
+            error,
+            ClientError::Status { status: StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_FOUND, .. }
+        )
 }
 
-impl AfterFailure {
-    /// Decides after the request to the manager at `addr` failed with `error`.
-    pub(super) fn of(addr: SocketAddr, error: ClientError) -> Self {
+impl ProposeError {
+    /// The error after the request to the manager at `addr` failed with `error`.
+    pub(super) fn from_client(addr: SocketAddr, error: ClientError) -> Self {
         if let Some(exclusion) = error.exclusion(addr) {
-            return Self::TryNext(ProposeError::Excluded(exclusion));
+            return Self::Excluded(exclusion);
         }
         match error {
-            _ if error.is_out_of_date() => {
-                Self::TryNext(ProposeError::OutOfDate { addr, cause: error.to_string() })
-            }
-            ClientError::NotSent(_) | ClientError::Untrusted(_) | ClientError::Excluded(_) => {
-                Self::TryNext(ProposeError::Unreachable { addr, cause: error.to_string() })
-            }
-            ClientError::NoResponse(cause) => Self::GiveUp(ProposeError::Unreachable { addr, cause }),
-            ClientError::Status { status: StatusCode::SERVICE_UNAVAILABLE, cause } => {
-                Self::TryNext(ProposeError::Unavailable { cause })
-            }
-            ClientError::Status { status: StatusCode::NOT_FOUND, cause } => {
-                Self::TryNext(ProposeError::Unreachable { addr, cause })
-            }
-            ClientError::Status { status: StatusCode::GATEWAY_TIMEOUT, cause } => {
-                Self::GiveUp(ProposeError::Unavailable { cause })
-            }
-            ClientError::Status { status: StatusCode::CONFLICT, cause } => {
-                Self::GiveUp(ProposeError::Unsafe { cause })
-            }
-            error @ ClientError::Status { .. } => {
-                let cause = format!("the manager at {addr} answers {error}");
-                Self::GiveUp(ProposeError::Internal { cause })
-            }
+            _ if error.is_out_of_date() => Self::OutOfDate { addr, cause: error.to_string() },
+            ClientError::Status { status, cause } => match status {
+                StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => Self::Unavailable { cause },
+                StatusCode::NOT_FOUND => Self::Unreachable { addr, cause },
+                StatusCode::CONFLICT => Self::Unsafe { cause },
+                _ => Self::Internal { cause: format!("the manager at {addr} answers {status}: {cause}") },
+            },
+            _ => Self::Unreachable { addr, cause: error.to_string() },
         }
     }
 }

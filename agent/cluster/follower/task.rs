@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::candidates::{candidates, own_addr, preferred_to};
 use super::error::ProposeError;
-use super::failure::{AfterFailure, ExclusionReports, FollowFailure};
+use super::failure::{ExclusionReports, FollowFailure, may_try_next};
 use super::forks::Forks;
 use super::intent_log::{IntentLog, Majority, ManagerLink};
 use super::leftovers;
@@ -262,14 +262,13 @@ impl Shared {
                 Err(ClientError::Status { status: StatusCode::FORBIDDEN, cause }) => {
                     return Err(ProposeError::NotAllowed { cause, managers: self.describe_managers() });
                 }
-                Err(error) => match AfterFailure::of(addr, error) {
-                    AfterFailure::TryNext(error) => {
-                        if best_error.as_ref().is_none_or(|best| priority(&error) > priority(best)) {
-                            best_error = Some(error);
-                        }
+                Err(error) if may_try_next(&error) => {
+                    let error = ProposeError::from_client(addr, error);
+                    if best_error.as_ref().is_none_or(|best| priority(&error) > priority(best)) {
+                        best_error = Some(error);
                     }
-                    AfterFailure::GiveUp(error) => return Err(error),
-                },
+                }
+                Err(error) => return Err(ProposeError::from_client(addr, error)),
             }
         }
         Err(best_error.unwrap_or_else(|| ProposeError::Internal { cause: NO_MANAGER.to_owned() }))

@@ -67,6 +67,11 @@ impl ClientError {
         Self::NoResponse(format!("the connection broke: {error}"))
     }
 
+    /// Whether the request has certainly not reached its handler.
+    pub(crate) const fn is_unprocessed(&self) -> bool {
+        matches!(self, Self::NotSent(_) | Self::Untrusted(_) | Self::Excluded(_))
+    }
+
     /// Whether this node refuses the server's certificate for its dates.
     pub(crate) fn is_out_of_date(&self) -> bool {
         matches!(self, Self::Untrusted(error) if describe_dates(error).is_some())

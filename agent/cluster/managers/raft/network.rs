@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 use super::connections::ManagerConnections;
 use super::types::{APPEND, SNAPSHOT, TypeConfig, VOTE};
 use crate::peers::Route;
-use crate::peers::client::ClientError;
 
 type RpcError<E> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
 
@@ -47,9 +46,7 @@ impl RaftClient {
                 Err(RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error))))
             }
             // The library pauses before it calls an unreachable manager again. After other errors, it retries at once.
-            Err(error @ (ClientError::NotSent(_) | ClientError::Untrusted(_) | ClientError::Excluded(_))) => {
-                Err(RPCError::Unreachable(Unreachable::new(&error)))
-            }
+            Err(error) if error.is_unprocessed() => Err(RPCError::Unreachable(Unreachable::new(&error))),
             Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
         }
     }

@@ -148,9 +148,7 @@ impl RunningRaft {
         let name = || self.connections.display_name(leader);
         match timeout_at(deadline, self.connections.post(leader, route, query)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(
-                error @ (ClientError::NotSent(_) | ClientError::Untrusted(_) | ClientError::Excluded(_)),
-            )) => Err(RaftRequestError::NotExecuted(format!(
+            Ok(Err(error)) if error.is_unprocessed() => Err(RaftRequestError::NotExecuted(format!(
                 "the leader {} cannot be reached: {error}",
                 name()
             ))),
