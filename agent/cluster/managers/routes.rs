@@ -132,7 +132,7 @@ fn watch(
     let writer = StreamWriter::new(published, role.majority(), node, query.held);
     let end = Box::pin(async move {
         tokio::select! {
-            () = shutdown.started() => {}
+            _ = shutdown.changed() => {}
             // The follower then looks for a manager that may know more.
             () = role.lost_majority() => {}
         }

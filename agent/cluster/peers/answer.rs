@@ -13,12 +13,12 @@ use hyper::header::CONTENT_TYPE;
 use hyper::{Method, StatusCode};
 use overlay_core::cluster::codec::{self, DecodeError};
 use serde::Serialize;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::access::{Access, Asker, Client, Gate};
 use super::error::{AnswerError, HttpError, PeerError};
 use super::route::{Errors, OK_PREFIX, Route, Row};
-use super::shutdown::Shutdown;
 use super::table::ROWS;
 use super::wire::{IntentStream, WatchQuery};
 use crate::limits::rates::RejectReason;
@@ -32,6 +32,9 @@ enum Handler {
     Post(Arc<PostHandler>),
     Stream(Arc<StreamHandler>),
 }
+
+/// Tells the tasks of a server that it stops. The channel is closed, and never written to, so a server that is dropped stops as well.
+pub(crate) type Shutdown = watch::Receiver<()>;
 
 type PostHandler = dyn Fn(&[u8], Asker) -> Result<PendingAnswer, HttpError> + Send + Sync;
 type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, AnswerError>>;

@@ -8,7 +8,6 @@
 //! | `error` | why a node has no answer |
 //! | `exclusion` | why a manager rejects this node altogether |
 //! | `access` | who sends a request, and whether that sender may |
-//! | `shutdown` | tells streams that the server stops |
 //! | `answer` | [`Answers`]: the handlers, and the way of a request to its handler |
 //! | `server` | the listener: TLS, deadlines, limits on connections |
 //! | `client` | a connection to another node, and the reasons for which a request fails |
@@ -28,7 +27,6 @@ mod exclusion;
 mod knock;
 mod route;
 mod server;
-mod shutdown;
 pub mod table;
 #[cfg(test)]
 mod tests;
@@ -36,6 +34,7 @@ pub mod wire;
 
 pub use access::Asker;
 pub use answer::Answers;
+pub(crate) use answer::Shutdown;
 pub use ask::{MAX_CONCURRENT, Peers};
 pub use client::{ClientError, Connection};
 pub use common::{add_common_answers, bound_ports, ports_in_use, translated_ports, wait_until_applied};
@@ -43,5 +42,4 @@ pub use error::{AnswerError, HttpError, PeerError};
 pub use exclusion::Exclusion;
 pub use route::Route;
 pub use server::Server;
-pub(crate) use shutdown::Shutdown;
 pub use wire::{PortInUse, RaftGroupStatus, Sight};

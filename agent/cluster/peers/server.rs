@@ -30,7 +30,6 @@ use tokio_rustls::server::TlsStream;
 
 use super::access::{Client, Gate};
 use super::answer::{Answers, Dispatcher};
-use super::shutdown::Shutdown;
 use super::wire::HEADER_TIMEOUT;
 use crate::identity::{ClientCertificate, Credentials, NodeCertificate};
 use crate::limits::connections::{ConnectionLimit, ConnectionPermit, PermitHolder};
@@ -78,14 +77,11 @@ impl Server {
         };
         let listener = listen::tcp(listen).map_err(not_listening)?;
         let local_addr = listener.local_addr().map_err(not_listening)?;
-        let (stop, stopped) = watch::channel(());
-        let shutdown = Shutdown(stopped);
-        let limits = Arc::clone(&gate.limits);
-        let intent = gate.intent.clone();
-        let dispatcher = Arc::new(Dispatcher { answers, gate, shutdown: shutdown.clone() });
+        let (stop, shutdown) = watch::channel(());
+        let dispatcher = Arc::new(Dispatcher { answers, gate, shutdown });
         let weak = Arc::downgrade(&dispatcher);
         let members = ConnectionLimit::new(MAX_MEMBER_CONNECTIONS);
-        let context = ConnectionContext { credentials, dispatcher, limits, intent, shutdown, members };
+        let context = ConnectionContext { credentials, dispatcher, members };
         let task = tasks::spawn_finite("manager API", accept(listener, context));
         tracing::info!(%local_addr, "serving the manager API");
         Ok(Self { local_addr, stop, task, dispatcher: weak })
@@ -120,18 +116,16 @@ impl Server {
 struct ConnectionContext {
     credentials: Arc<Credentials>,
     dispatcher: Arc<Dispatcher>,
-    limits: Arc<RateLimits>,
-    intent: watch::Receiver<Arc<Intent>>,
-    shutdown: Shutdown,
     members: ConnectionLimit,
 }
 
-async fn accept(listener: TcpListener, mut context: ConnectionContext) {
+async fn accept(listener: TcpListener, context: ConnectionContext) {
+    let mut shutdown = context.dispatcher.shutdown.clone();
     let unauthenticated = ConnectionLimit::new(MAX_UNAUTHENTICATED_CONNECTIONS);
     let mut connections = JoinSet::new();
     loop {
         let (stream, client) = tokio::select! {
-            () = context.shutdown.started() => break,
+            _ = shutdown.changed() => break,
             accepted = listen::accept(&listener, "the manager API") => accepted,
         };
         while connections.try_join_next().is_some() {}
@@ -156,15 +150,17 @@ async fn serve(
     stream: TcpStream,
     addr: IpAddr,
     mut permit: ConnectionPermit,
-    mut context: ConnectionContext,
+    context: ConnectionContext,
 ) -> io::Result<()> {
+    let Gate { limits, intent, .. } = &context.dispatcher.gate;
+    let mut shutdown = context.dispatcher.shutdown.clone();
     let stream = tokio::select! {
         stream = handshake(stream, &context.credentials) => {
-            let stream = stream.inspect_err(|error| context.limits.log_failed_handshake(addr, error))?;
+            let stream = stream.inspect_err(|error| limits.log_failed_handshake(addr, error))?;
             let Some(stream) = stream else { return Ok(()) };
             stream
         }
-        () = permit.evicted() => return Err(too_many_connections(&context.limits, addr)),
+        () = permit.evicted() => return Err(too_many_connections(limits, addr)),
     };
     let chain = stream.get_ref().1.peer_certificates();
     let certificate = chain.and_then(|chain| chain.first()).and_then(NodeCertificate::parse).map(Arc::new);
@@ -173,7 +169,7 @@ async fn serve(
         permit = context.members.acquire(PermitHolder::Member(node));
     }
     let client = Client { certificate, addr };
-    let dispatcher = context.dispatcher;
+    let dispatcher = Arc::clone(&context.dispatcher);
     let service = service_fn(move |request: Request<Incoming>| {
         let dispatcher = Arc::clone(&dispatcher);
         let client = client.clone();
@@ -190,9 +186,9 @@ async fn serve(
     );
     let served = tokio::select! {
         served = connection.as_mut() => served,
-        () = removed(&mut context.intent, node) => return Err(io::Error::other("the node was removed")),
-        () = permit.evicted() => return Err(too_many_connections(&context.limits, addr)),
-        () = context.shutdown.started() => {
+        () = removed(intent.clone(), node) => return Err(io::Error::other("the node was removed")),
+        () = permit.evicted() => return Err(too_many_connections(limits, addr)),
+        _ = shutdown.changed() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -201,7 +197,7 @@ async fn serve(
         && error.is_timeout()
     {
         let cause = "the client did not send its request's headers in time";
-        context.limits.log_rejection(RejectReason::TimedOut, addr, cause);
+        limits.log_rejection(RejectReason::TimedOut, addr, cause);
     }
     served.map_err(io::Error::other)
 }
@@ -224,7 +220,7 @@ fn too_many_connections(limits: &RateLimits, addr: IpAddr) -> io::Error {
 }
 
 /// Completes when `node` is removed from the cluster.
-async fn removed(intent: &mut watch::Receiver<Arc<Intent>>, node: Option<NodeId>) {
+async fn removed(mut intent: watch::Receiver<Arc<Intent>>, node: Option<NodeId>) {
     let is_removed = |intent: &Arc<Intent>| node.is_some_and(|node| intent.removed.contains(&node));
     if intent.wait_for(is_removed).await.is_err() {
         std::future::pending::<()>().await;
