@@ -3,21 +3,28 @@
 //! The node keeps its replica and its containers' networks, because a single manager may be wrong.
 //! [`overlay_core::membership::Rejection`] decides whether it goes on serving clients.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 /// Why a manager rejects all requests of this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Exclusion {
     /// The node was removed from the cluster. Its id never becomes a member again.
+    #[error("this node was removed from the cluster")]
     Removed,
     /// The manager's intent does not contain the node.
+    #[error(
+        "the managers do not know this node: it may have joined after the backup that they were restored from, or be \
+         an ephemeral worker whose log says why it has not joined again"
+    )]
     Unknown,
     /// The node's certificate has expired, or is not valid yet. TLS has one alert for both.
+    #[error("by a manager's clock, this node's certificate has expired or is not valid yet")]
     CertificateExpired,
     /// The node and the manager trust different CAs of their cluster, as after a rotation that went on without the node.
+    #[error("this node and the managers trust different CAs: one of them has missed a rotation")]
     OtherCa,
     /// The manager belongs to another cluster.
+    #[error("the manager at {manager} belongs to another cluster than this node")]
     OtherCluster {
         /// The manager's address. This node's own cluster has or had a manager there.
         manager: SocketAddr,
@@ -51,22 +58,5 @@ impl Exclusion {
                  `overlayctl cluster recover` on one worker; `overlayctl cluster leave --force` would cut this node's containers off"
             }
         }
-    }
-}
-
-impl fmt::Display for Exclusion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::OtherCluster { manager } => {
-                return write!(f, "the manager at {manager} belongs to another cluster than this node");
-            }
-            Self::Removed => "this node was removed from the cluster",
-            Self::Unknown => {
-                "the managers do not know this node: it may have joined after the backup that they were restored from, or be \
-                 an ephemeral worker whose log says why it has not joined again"
-            }
-            Self::OtherCa => "this node and the managers trust different CAs: one of them has missed a rotation",
-            Self::CertificateExpired => "by a manager's clock, this node's certificate has expired or is not valid yet",
-        })
     }
 }

@@ -7,6 +7,7 @@
 //! missed. A follower that is further behind than the changes that the manager keeps is sent the whole intent, so a
 //! slow follower costs no memory.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
@@ -29,26 +30,17 @@ const MAX_KEPT_BYTES: usize = 4 << 20;
 /// An empty line. It tells the follower that the manager is still there.
 const KEEPALIVE: Bytes = Bytes::from_static(b"\n");
 
-/// A line of the stream, as the follower reads it.
-#[derive(Deserialize)]
+/// A line of the stream. The manager borrows what it writes.
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Line {
-    Whole(Intent),
-    Change(IntentDelta),
+enum Line<'a> {
+    Whole(Cow<'a, Intent>),
+    Change(Cow<'a, IntentDelta>),
     /// Whether a majority of the managers answers. A stream without such a line means that it does.
     Majority(Majority),
 }
 
-/// A [`Line`], as the manager writes it.
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-enum LineRef<'a> {
-    Whole(&'a Intent),
-    Change(&'a IntentDelta),
-    Majority(&'a Majority),
-}
-
-impl LineRef<'_> {
+impl Line<'_> {
     fn serialize_line(&self) -> Bytes {
         match serde_json::to_vec(self) {
             Ok(mut json) => {
@@ -86,7 +78,7 @@ impl PublishedIntent {
 
     fn next(&self, intent: Arc<Intent>) -> Self {
         let change = IntentDelta::between(&self.intent, &intent);
-        let line = LineRef::Change(&change).serialize_line();
+        let line = Line::Change(Cow::Owned(change)).serialize_line();
         let mut changes = self.changes.clone();
         changes.push_back(PublishedChange { from: self.revision, line });
         let mut size: usize = changes.iter().map(|change| change.line.len()).sum();
@@ -98,7 +90,7 @@ impl PublishedIntent {
     }
 
     fn whole(&self) -> &Bytes {
-        self.whole.get_or_init(|| LineRef::Whole(&self.intent).serialize_line())
+        self.whole.get_or_init(|| Line::Whole(Cow::Borrowed(&*self.intent)).serialize_line())
     }
 
     /// The lines for a follower whose replica is at `revision`. They contain the whole intent if the replica's revision
@@ -180,7 +172,7 @@ impl StreamWriter {
         let majority = self.majority.borrow_and_update().clone();
         if majority != self.sent_majority {
             // This line comes first, because the transfer of an intent may take long.
-            lines.insert(0, LineRef::Majority(&majority).serialize_line());
+            lines.insert(0, Line::Majority(majority.clone()).serialize_line());
             self.sent_majority = majority;
         }
         Some(match &lines[..] {
@@ -242,8 +234,8 @@ impl StreamReader {
             self.searched = 0;
             if !line.is_empty() {
                 match serde_json::from_slice(&line)? {
-                    Line::Whole(intent) => self.intent = Arc::new(intent),
-                    Line::Change(change) => change.apply_to(Arc::make_mut(&mut self.intent))?,
+                    Line::Whole(intent) => self.intent = Arc::new(intent.into_owned()),
+                    Line::Change(change) => change.into_owned().apply_to(Arc::make_mut(&mut self.intent))?,
                     Line::Majority(majority) => self.majority = majority,
                 }
                 self.intent.level().check_supported()?;

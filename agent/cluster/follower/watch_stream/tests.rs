@@ -215,6 +215,7 @@ fn malformed_streams_are_rejected_with_their_cause() {
 fn an_intent_of_an_unsupported_level_is_refused() {
     let mut intent = initial().intent;
     intent.cluster.as_mut().unwrap().level.0 = u8::MAX;
-    let outcome = StreamReader::new(Arc::default()).receive(&LineRef::Whole(&intent).serialize_line());
+    let outcome =
+        StreamReader::new(Arc::default()).receive(&Line::Whole(Cow::Borrowed(&intent)).serialize_line());
     assert!(matches!(outcome, Err(StreamError::Level(_))), "{outcome:?}");
 }
