@@ -30,7 +30,8 @@ impl GrantedFacts {
     pub fn snapshot(&self) -> Arc<Snapshot> {
         let (announced, intent) = (Arc::clone(&self.announced.borrow()), Arc::clone(&self.intent.borrow()));
         let checked = self.vteps.lock().update(&intent, &announced.view);
-        let view = self.with_view(|view| view.update(&intent, &checked));
+        // A panic may leave the view incomplete. The next update makes it complete again.
+        let view = self.view.lock().update(&intent, &checked);
         if Arc::ptr_eq(&view, &announced.view) {
             return announced;
         }
@@ -39,9 +40,7 @@ impl GrantedFacts {
 
     /// The nodes that announce endpoints with claims that were not granted to them, as of the latest snapshot.
     pub fn ungranted_endpoints(&self) -> Vec<(NodeId, UngrantedEndpoints)> {
-        self.with_view(|view| {
-            view.ungranted_endpoints().map(|(node, endpoints)| (node, endpoints.clone())).collect()
-        })
+        self.view.lock().ungranted_endpoints().map(|(node, endpoints)| (node, endpoints.clone())).collect()
     }
 
     /// Waits until `condition` is true for the snapshot from gossip, or until gossip has ended.
@@ -58,10 +57,5 @@ impl GrantedFacts {
     /// Marks the current snapshot from gossip as seen.
     pub fn mark_unchanged(&mut self) {
         self.announced.mark_unchanged();
-    }
-
-    fn with_view<T>(&self, access: impl FnOnce(&mut GrantedView) -> T) -> T {
-        // A panic may leave the view incomplete. The next update makes it complete again.
-        access(&mut self.view.lock())
     }
 }

@@ -29,20 +29,11 @@ pub enum ClientCertificate {
 }
 
 impl Identity {
-    /// TLS settings for a server that shows this node's certificate. They do not reject removed nodes;
-    /// [`super::Credentials::server_config`] does.
-    ///
-    /// # Errors
-    /// The certificate, the private key and the CAs do not match.
-    pub fn server_config(&self, clients: ClientCertificate) -> Result<Arc<ServerConfig>, IdentityError> {
-        self.server(clients, &RevokedNodes::default())
-    }
-
     /// TLS settings for a client that shows this node's certificate. Connect with the name [`server_name`] or
     /// [`manager_name`]. They do not reject removed nodes; [`super::Credentials::client_config`] does.
     ///
     /// # Errors
-    /// The same as [`Identity::server_config`].
+    /// The certificate, the private key and the CAs do not match.
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, IdentityError> {
         self.client_config_excusing(BTreeSet::new())
     }
@@ -51,7 +42,7 @@ impl Identity {
     /// renew these certificates, so it may as well believe their nodes.
     ///
     /// # Errors
-    /// The same as [`Identity::server_config`].
+    /// The certificate, the private key and the CAs do not match.
     pub fn client_config_excusing(
         &self,
         members: BTreeSet<NodeId>,

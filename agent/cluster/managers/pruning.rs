@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Command, Intent};
-use serde::{Deserialize, Serialize};
+use overlay_core::cluster::intent::Command;
 use tracing::{info, warn};
 
 use crate::follower::IntentLog;
@@ -37,33 +36,21 @@ pub(super) async fn after_an_hour(me: NodeId, log: &dyn IntentLog, store: &Store
     if !intent.is_manager(me) {
         return Ok(());
     }
-    let before: Hours = store.get(Key::RemovedFor)?.unwrap_or_default();
-    let hours = before.one_later(&intent);
+    // For how many hours each node has been removed, at least.
+    let before: BTreeMap<NodeId, u64> = store.get(Key::RemovedFor)?.unwrap_or_default();
+    let one_later = |node: &NodeId| (*node, before.get(node).map_or(1, |hours| hours.saturating_add(1)));
+    let hours: BTreeMap<_, _> = intent.removed.iter().map(one_later).collect();
     if hours != before {
         store.put(Key::RemovedFor, &hours)?;
     }
-    let expired = hours.expired(&intent);
+    let Some(cluster) = &intent.cluster else { return Ok(()) };
+    let needed = u64::from(cluster.cert_lifetime.0).div_ceil(HOUR.as_secs()) + MARGIN;
+    let expired: BTreeSet<_> =
+        hours.keys().filter(|node| hours[node] >= needed).take(MAX_NODES).copied().collect();
     let nodes = expired.len();
     if nodes > 0 {
         log.propose(Command::ForgetNodes(expired)).await?;
         info!(nodes, "forgot removed nodes whose certificates have expired");
     }
     Ok(())
-}
-
-/// For how many hours each node has been removed, at least.
-#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Hours(BTreeMap<NodeId, u64>);
-
-impl Hours {
-    fn one_later(&self, intent: &Intent) -> Self {
-        let hours = |node: &NodeId| (*node, self.0.get(node).map_or(1, |hours| hours.saturating_add(1)));
-        Self(intent.removed.iter().map(hours).collect())
-    }
-
-    fn expired(&self, intent: &Intent) -> BTreeSet<NodeId> {
-        let Some(cluster) = &intent.cluster else { return BTreeSet::new() };
-        let needed = u64::from(cluster.cert_lifetime.0).div_ceil(HOUR.as_secs()) + MARGIN;
-        self.0.iter().filter(|(_, hours)| **hours >= needed).map(|(node, _)| *node).take(MAX_NODES).collect()
-    }
 }

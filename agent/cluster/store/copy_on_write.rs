@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use redb::StorageBackend;
 
 /// A file whose changes stay in memory.
@@ -27,22 +27,18 @@ impl CopyOnWrite {
         let length = file.metadata()?.len();
         Ok(Self { file, file_length: length, changes: Mutex::new(Changes { length, writes: Vec::new() }) })
     }
-
-    fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock()
-    }
 }
 
 impl StorageBackend for CopyOnWrite {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.changes().length)
+        Ok(self.changes.lock().length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let stored = self.file_length.saturating_sub(offset).min(out.len() as u64) as usize;
         self.file.read_exact_at(&mut out[..stored], offset)?;
         out[stored..].fill(0);
-        for (at, bytes) in &self.changes().writes {
+        for (at, bytes) in &self.changes.lock().writes {
             let to = out.iter_mut().skip(at.saturating_sub(offset) as usize);
             to.zip(bytes.iter().skip(offset.saturating_sub(*at) as usize)).for_each(|(to, byte)| *to = *byte);
         }
@@ -50,7 +46,7 @@ impl StorageBackend for CopyOnWrite {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.changes().length = length;
+        self.changes.lock().length = length;
         Ok(())
     }
 
@@ -59,7 +55,7 @@ impl StorageBackend for CopyOnWrite {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.changes().writes.push((offset, data.to_vec()));
+        self.changes.lock().writes.push((offset, data.to_vec()));
         Ok(())
     }
 }

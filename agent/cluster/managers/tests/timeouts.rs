@@ -53,7 +53,8 @@ async fn a_follower_gives_up_a_manager_that_sends_nothing() {
     let cluster = &manager.cluster;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let acceptor = TlsAcceptor::from(cluster.identity.server_config(ClientCertificate::Required).unwrap());
+    let acceptor =
+        TlsAcceptor::from(credentials_of(&cluster.identity).server_config(ClientCertificate::Required));
     let silent = tokio::spawn(async move {
         let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
         let mut request = [0; 1024];

@@ -15,7 +15,7 @@ use overlay_abi::{gateway_mac, gateway_port};
 use overlay_api::model::Protocol;
 use overlay_core::services::health::Knock;
 use overlayd_kernel::tap::Tap;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::phy::{self, DeviceCapabilities, Medium};
 use smoltcp::socket::tcp::{Socket, SocketBuffer, State};
@@ -102,7 +102,7 @@ impl Stack {
 
     /// Takes an IP packet from the endpoint with the address `source` and this MAC address.
     pub(super) fn receive(&self, source: IpAddr, mac: [u8; 6], packet: Vec<u8>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.learn(source, mac);
         if !state.knocks.is_empty()
             && let Some((asked, answer)) = knock::read_answer(&packet)
@@ -128,7 +128,7 @@ impl Stack {
 
     /// Handles what was received, sends what is due, and returns the time after which more will be due.
     fn send(&self) -> Option<Duration> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let StackState { interface, sockets, packets, neighbours, closing, failed_sends, .. } = &mut *state;
         let now = Instant::now();
         interface.poll(now, packets, sockets);
@@ -153,7 +153,7 @@ impl Stack {
     pub(super) fn listen(self: &Arc<Self>, port: u16) -> Listener {
         let mut socket = new_socket();
         socket.listen(port).expect("a new socket can listen on any port but 0");
-        let socket = self.lock().sockets.add(socket);
+        let socket = self.state.lock().sockets.add(socket);
         // From here on, dropping the connection removes the socket.
         Listener(TcpConnection { stack: Arc::clone(self), socket, mac: [0; 6] })
     }
@@ -167,7 +167,7 @@ impl Stack {
         // The caller decides how long the endpoint may take.
         socket.set_timeout(None);
         let socket = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.learn(to.ip(), mac);
             let port = state.next_port();
             socket.connect(state.interface.context(), to, port).map_err(io::Error::other)?;
@@ -192,7 +192,7 @@ impl Stack {
         let buffer = || udp::PacketBuffer::new(vec![udp::PacketMetadata::EMPTY], vec![0; MTU]);
         let mut socket = udp::Socket::new(buffer(), buffer());
         let socket = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.learn(to.ip(), mac);
             socket.bind(state.next_port()).map_err(io::Error::other)?;
             socket.send_slice(message, to).map_err(io::Error::other)?;
@@ -200,7 +200,7 @@ impl Stack {
         };
         self.changed.notify_one();
         std::future::poll_fn(|context| {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let socket = state.sockets.get_mut::<udp::Socket<'_>>(socket.socket);
             while let Ok((reply, from)) = socket.recv() {
                 if from.endpoint == to.into() {
@@ -218,7 +218,7 @@ impl Stack {
     pub(super) async fn knock(&self, protocol: Protocol, to: SocketAddr, mac: [u8; 6]) -> Option<Knock> {
         let (sender, mut answer) = oneshot::channel();
         let packet = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.learn(to.ip(), mac);
             let asked = Asked { protocol, from: state.next_port(), to };
             state.knocks.retain(|_, waiting| !waiting.is_closed());
@@ -227,7 +227,7 @@ impl Stack {
             gateways.find_map(|gateway| knock::packet(gateway, asked))?
         };
         loop {
-            self.lock().packets.sent.push(packet.clone());
+            self.state.lock().packets.sent.push(packet.clone());
             self.changed.notify_one();
             if protocol == Protocol::Udp {
                 return answer.await.ok();
@@ -240,11 +240,7 @@ impl Stack {
 
     /// The number of frames that the gateway device has not taken, as when it is down.
     pub(super) fn failed_sends(&self) -> u64 {
-        self.lock().failed_sends
-    }
-
-    fn lock(&self) -> MutexGuard<'_, StackState> {
-        self.state.lock()
+        self.state.lock().failed_sends
     }
 }
 
@@ -271,7 +267,7 @@ struct Datagrams<'a> {
 
 impl Drop for Datagrams<'_> {
     fn drop(&mut self) {
-        self.stack.lock().sockets.remove(self.socket);
+        self.stack.state.lock().sockets.remove(self.socket);
     }
 }
 
@@ -292,7 +288,7 @@ impl Listener {
     pub(super) async fn accept(self) -> io::Result<TcpConnection> {
         let Self(mut connection) = self;
         connection.established().await?;
-        let state = connection.stack.lock();
+        let state = connection.stack.state.lock();
         let peer = state.sockets.get::<Socket>(connection.socket).remote_endpoint();
         let mac = peer.and_then(|peer| state.neighbours.get(&peer.addr.into())).copied();
         drop(state);
@@ -316,7 +312,7 @@ impl TcpConnection {
 
     /// Runs `attempt`, and again when something has changed if it returns nothing.
     fn with_socket<T>(&self, waker: &Waker, attempt: impl FnOnce(&mut Socket<'_>) -> Option<T>) -> Poll<T> {
-        let mut state = self.stack.lock();
+        let mut state = self.stack.state.lock();
         let socket = state.sockets.get_mut::<Socket>(self.socket);
         if let Some(result) = attempt(socket) {
             drop(state);
@@ -363,7 +359,7 @@ impl AsyncWrite for TcpConnection {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stack.lock().sockets.get_mut::<Socket>(self.socket).close();
+        self.stack.state.lock().sockets.get_mut::<Socket>(self.socket).close();
         self.stack.changed.notify_one();
         Poll::Ready(Ok(()))
     }
@@ -371,7 +367,7 @@ impl AsyncWrite for TcpConnection {
 
 impl Drop for TcpConnection {
     fn drop(&mut self) {
-        let mut state = self.stack.lock();
+        let mut state = self.stack.state.lock();
         let socket = state.sockets.get_mut::<Socket>(self.socket);
         socket.set_timeout(Some(TIMEOUT.into()));
         socket.close();
