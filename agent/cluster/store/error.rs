@@ -1,6 +1,7 @@
 //! Why a file of the state directory cannot be used.
 
-use std::path::PathBuf;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
 
 use overlay_api::{ApiError, ErrorCode};
 
@@ -53,6 +54,11 @@ pub const NEW_LOG_HINT: &str = "have another manager demote this node and promot
                                 there is no other manager, restore a backup of the cluster";
 
 impl StoreError {
+    /// The file system has refused something at `path`.
+    pub(crate) fn io(path: &Path, cause: impl Display) -> Self {
+        Self::Io { path: path.to_owned(), cause: cause.to_string() }
+    }
+
     /// What to do about the error.
     pub const fn hint(&self) -> &'static str {
         match self {

@@ -49,8 +49,7 @@ pub(crate) fn begin_write(database: &Database) -> Result<WriteTransaction, Trans
 
 /// Removes a file, if there is one.
 pub(crate) fn remove_if_exists(path: &Path) -> Result<(), StoreError> {
-    overlay_files::remove(path)
-        .map_err(|error| StoreError::Io { path: path.to_owned(), cause: error.to_string() })
+    overlay_files::remove(path).map_err(|error| StoreError::io(path, error))
 }
 
 /// Opens a database and verifies the checksums of all its pages, so that later reads meet sound pages only.

@@ -172,8 +172,7 @@ impl Store {
         let open = move || {
             // Later, a missing file means that its file system is not mounted. A new one would hide the node's identity.
             let opened = open_private(&dir, &file, !opened_before.swap(true, Ordering::Relaxed));
-            let opened =
-                opened.map_err(|error| StoreError::Io { path: file.clone(), cause: error.to_string() })?;
+            let opened = opened.map_err(|error| StoreError::io(&file, error))?;
             checked_database(&file, || Database::builder().set_cache_size(CACHE_SIZE).create_file(opened))
         };
         Self::open_with(open, &path)
@@ -189,8 +188,7 @@ impl Store {
         let file = path.clone();
         let open = move || {
             let backend = File::open(&file).and_then(CopyOnWrite::new);
-            let backend =
-                backend.map_err(|error| StoreError::Io { path: file.clone(), cause: error.to_string() })?;
+            let backend = backend.map_err(|error| StoreError::io(&file, error))?;
             checked_database(&file, || Database::builder().create_with_backend(backend))
         };
         let database = Arc::new(RwLock::new(Some(open()?)));
@@ -345,10 +343,8 @@ impl Store {
     }
 
     fn encode(&self, key: Key, value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
-        serde_json::to_vec(value).map_err(|error| StoreError::Io {
-            path: self.path.to_path_buf(),
-            cause: format!("the value of {}: {error}", key.name()),
-        })
+        serde_json::to_vec(value)
+            .map_err(|error| StoreError::io(&self.path, format!("the value of {}: {error}", key.name())))
     }
 
     fn decode<T: DeserializeOwned>(

@@ -40,7 +40,7 @@ use super::init::store_cluster;
 use super::raft::{Journal, create_log, read_state};
 use crate::follower::{leftovers, replica, stored_intent};
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
-use crate::store::{Key, Store};
+use crate::store::{Key, Store, StoreError};
 
 /// A backup that this node is about to restore, as the only manager.
 pub struct Restoration {
@@ -84,9 +84,8 @@ impl Restoration {
     pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ApiError> {
         let Self { backup: State { intent, secrets, .. }, ban_lists, taken_at, node, identity, .. } = self;
         for (name, text) in &ban_lists {
-            crate::store::ban_lists::write(store.dir(), name, text).map_err(|error| {
-                crate::store::StoreError::Io { path: store.dir().to_owned(), cause: error.to_string() }
-            })?;
+            crate::store::ban_lists::write(store.dir(), name, text)
+                .map_err(|error| StoreError::io(store.dir(), error))?;
         }
         let (me, now) = (node.id, unix_seconds());
         let witnesses = inquiry.witnesses_of_backup(&intent, now.abs_diff(taken_at));

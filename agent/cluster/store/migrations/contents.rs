@@ -49,7 +49,7 @@ impl Original {
         path: &Path,
         read: impl FnOnce(CopyOnWrite) -> Result<Contents, StoreError>,
     ) -> Result<Option<Self>, StoreError> {
-        let failed = |error: io::Error| StoreError::Io { path: path.to_owned(), cause: error.to_string() };
+        let failed = |error: io::Error| StoreError::io(path, error);
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(failed)?,

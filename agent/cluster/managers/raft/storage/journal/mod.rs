@@ -84,7 +84,7 @@ impl Journal {
 
     fn open_once(state_dir: &Path, create: bool) -> Result<Self, StoreError> {
         let path = Self::path(state_dir);
-        let io = |error: io::Error| StoreError::Io { path: path.clone(), cause: error.to_string() };
+        let io = |error: io::Error| StoreError::io(&path, error);
         let file = match open_private(state_dir, &path, create) {
             Err(error) if !create && error.kind() == io::ErrorKind::NotFound => {
                 return Err(StoreError::Missing { path });
@@ -305,10 +305,8 @@ impl Journal {
 
     /// Encodes `value`, which `what` describes in errors.
     pub(super) fn encode(&self, what: &str, value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
-        codec::encode(value).map_err(|error| StoreError::Io {
-            path: self.path.to_path_buf(),
-            cause: format!("{what} cannot be written: {error}"),
-        })
+        codec::encode(value)
+            .map_err(|error| StoreError::io(&self.path, format!("{what} cannot be written: {error}")))
     }
 
     fn decode<T: DeserializeOwned>(&self, what: &str, bytes: &[u8]) -> Result<T, StoreError> {
