@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
-use crate::identity::{Authority, Secret, SignedCertificate};
+use crate::identity::{Authority, Credentials, Secret, SignedCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::too_many_guesses;
 use crate::peers::table::{JOIN, JOIN_EPHEMERAL, RENEW, RETURN, SIGHT, TICKET};
@@ -29,31 +29,27 @@ use crate::peers::wire::{
 };
 use crate::peers::{AnswerError, Answers, Asker, HttpError};
 
+/// What the handlers need that answer nodes without a valid certificate.
 #[derive(Clone)]
-struct JoinContext {
-    role: ManagerRole,
-    limits: Arc<RateLimits>,
+pub(super) struct JoinContext {
+    pub(super) role: ManagerRole,
+    pub(super) credentials: Arc<Credentials>,
+    pub(super) limits: Arc<RateLimits>,
     /// The address of this node's interface.
-    listen: IpAddr,
+    pub(super) listen: IpAddr,
 }
 
 /// How long a manager tries to reach a host that is about to join.
 const CALL_BACK_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Adds the handlers to join and to renew a certificate.
-pub(super) fn add_answers(
-    answers: &mut Answers,
-    role: &ManagerRole,
-    limits: Arc<RateLimits>,
-    listen: IpAddr,
-) {
-    let context = JoinContext { role: role.clone(), limits, listen };
-    answers.add(JOIN, &context, join);
-    answers.add(JOIN_EPHEMERAL, &context, join);
-    answers.add(RETURN, &context, rejoin);
-    answers.add(TICKET, role, ticket);
-    answers.add(SIGHT, &context, sight);
-    answers.add(RENEW, role, renew);
+pub(super) fn add_answers(answers: &mut Answers, context: &JoinContext) {
+    answers.add(JOIN, context, join);
+    answers.add(JOIN_EPHEMERAL, context, join);
+    answers.add(RETURN, context, rejoin);
+    answers.add(TICKET, &context.role, ticket);
+    answers.add(SIGHT, context, sight);
+    answers.add(RENEW, &context.role, renew);
 }
 
 async fn sight(

@@ -3,32 +3,28 @@
 //! Removed nodes are forgotten once their certificates have expired. So it is not enough that a node is not known as
 //! removed: the latest intent must list it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use overlay_core::cluster::model::Node;
 use tokio::time::timeout;
 
-use super::raft::{ManagerRole, RaftRequestError};
-use crate::identity::{Authority, Credentials, ProvenRequest, server_name};
-use crate::limits::rates::{RateLimits, RejectReason};
+use super::admission::JoinContext;
+use super::raft::RaftRequestError;
+use crate::identity::{Authority, ProvenRequest, server_name};
+use crate::limits::rates::RejectReason;
 use crate::peers::{AnswerError, Asker, Connection};
 
 /// How long a manager tries to reach the node at its listed address.
 const CALL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a late renewal needs.
-#[derive(Clone)]
-pub(super) struct LateRenewal {
-    pub(super) role: ManagerRole,
-    pub(super) credentials: Arc<Credentials>,
-    pub(super) limits: Arc<RateLimits>,
-}
-
-impl LateRenewal {
+impl JoinContext {
     /// Returns the new certificate and its CA's. The node's role comes from the intent, and not from the old certificate.
-    pub(super) async fn answer(self, request: ProvenRequest, asker: Asker) -> Result<String, AnswerError> {
+    pub(super) async fn renew_late(
+        self,
+        request: ProvenRequest,
+        asker: Asker,
+    ) -> Result<String, AnswerError> {
         let running = self.role.running()?;
         let reject = |reason, cause: String| asker.reject(&self.limits, reason, cause);
         let id = self.credentials.current().identity.verify(&request);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::cluster::intent::Command;
 use overlayd_kernel::process::tasks;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -57,24 +57,15 @@ async fn check_and_propose(
     worker: NodeId,
     command: Command,
 ) -> Result<CommandResult, RaftRequestError> {
-    if intent_at(role, 0).await?.check_quotas(worker, &command).is_err() {
+    if role.intent_at(0, TIMEOUT).await?.check_quotas(worker, &command).is_err() {
         // This manager may be behind, and only the newest intent may refuse a command.
-        let intent = intent_at(role, role.read().await?.version).await?;
+        let intent = role.intent_at(role.read().await?.version, TIMEOUT).await?;
         if let Err(refusal) = intent.check_quotas(worker, &command) {
             return Ok(CommandResult { version: intent.version, outcome: Err(refusal) });
         }
     }
     let result = role.propose(&command).await?;
     // The command has taken effect, whether or not this manager catches up in time.
-    drop(intent_at(role, result.version).await);
+    drop(role.intent_at(result.version, TIMEOUT).await);
     Ok(result)
-}
-
-/// This manager's intent, as soon as it has at least this version.
-async fn intent_at(role: &ManagerRole, version: u64) -> Result<Arc<Intent>, RaftRequestError> {
-    let mut intents = role.running()?.intent;
-    match timeout(TIMEOUT, intents.wait_for(|intent| intent.version >= version)).await {
-        Ok(Ok(intent)) => Ok(Arc::clone(&intent)),
-        _ => Err(RaftRequestError::NotExecuted("this manager is behind the leader".to_owned())),
-    }
 }

@@ -11,9 +11,9 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use overlay_api::ApiError;
 use overlay_api::model::{EndpointId, NodeId};
-use overlay_core::cluster::intent::{Command, Intent, IntentError};
+use overlay_core::cluster::intent::{Command, IntentError};
 
-use super::late_renewal::LateRenewal;
+use super::admission::JoinContext;
 use super::permissions::may_propose;
 use super::quotas::WorkerQueues;
 use super::raft::{self, CommandResult, ManagerRole};
@@ -51,13 +51,14 @@ pub async fn serve(
         limits: Arc::clone(&limits),
         is_in_raft_group: Box::new(move |node| group.is_in_raft_group(node)),
     };
-    admission::add_answers(&mut answers, &role, Arc::clone(&limits), listen.ip());
-    let late = LateRenewal {
+    let joining = JoinContext {
         role: role.clone(),
         credentials: Arc::clone(&credentials),
         limits: Arc::clone(&limits),
+        listen: listen.ip(),
     };
-    answers.add(RENEW_LATE, &late, LateRenewal::answer);
+    admission::add_answers(&mut answers, &joining);
+    answers.add(RENEW_LATE, &joining, JoinContext::renew_late);
     recovery::add_answers(&mut answers, Arc::clone(&log), role.clone());
     raft::add_answers(&mut answers, &role);
     answers.add(READ, &role, |role, (), _| async move { Ok(role.read().await?) });
@@ -81,18 +82,12 @@ struct Context {
     queues: WorkerQueues,
 }
 
-impl Context {
-    fn intent(&self) -> Arc<Intent> {
-        Arc::clone(&self.log.watch().borrow())
-    }
-}
-
 async fn propose(
     context: Context,
     command: Command,
     asker: Asker,
 ) -> Result<Result<ProposeResponse, IntentError>, AnswerError> {
-    let intent = context.intent();
+    let intent = Arc::clone(&context.log.watch().borrow());
     let is_allowed = |certificate: &&NodeCertificate| {
         may_propose(&intent, certificate, &command, &*context.endpoint_owner)
     };

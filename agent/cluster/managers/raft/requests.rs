@@ -8,12 +8,12 @@ use std::time::Duration;
 use hyper::StatusCode;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use overlay_api::model::NodeId;
-use overlay_core::cluster::intent::{Command, State};
+use overlay_core::cluster::intent::{Command, Intent, State};
 use overlay_core::cluster::upgrade;
 use overlay_core::projects;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::error::RaftRequestError;
 use super::role::{ManagerRole, RunningRaft, is_listed, leader};
@@ -89,12 +89,21 @@ impl ManagerRole {
     /// # Errors
     /// As [`ManagerRole::read`], or this manager does not catch up.
     pub(in crate::managers) async fn latest_state(&self) -> Result<Arc<State>, RaftRequestError> {
-        let (version, mut intents) = (self.read().await?.version, self.running()?.intent);
-        let caught_up = intents.wait_for(|intent| intent.version >= version);
-        if !matches!(timeout_at(Instant::now() + TIMEOUT, caught_up).await, Ok(Ok(_))) {
-            return Err(RaftRequestError::NotExecuted("this manager is behind the leader".to_owned()));
-        }
+        self.intent_at(self.read().await?.version, TIMEOUT).await?;
         self.state()
+    }
+
+    /// This manager's intent, as soon as it has at least this version. It waits up to `limit`.
+    pub(in crate::managers) async fn intent_at(
+        &self,
+        version: u64,
+        limit: Duration,
+    ) -> Result<Arc<Intent>, RaftRequestError> {
+        let mut intents = self.running()?.intent;
+        match timeout(limit, intents.wait_for(|intent| intent.version >= version)).await {
+            Ok(Ok(intent)) => Ok(Arc::clone(&intent)),
+            _ => Err(RaftRequestError::NotExecuted("this manager is behind the leader".to_owned())),
+        }
     }
 
     /// As [`ManagerRole::read`], if this manager is the leader.
