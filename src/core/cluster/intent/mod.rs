@@ -160,14 +160,11 @@ impl Intent {
     pub fn network(&self, reference: &str) -> Result<&Network, IntentError> {
         let named = self.networks.with(NetworkKey::Name(reference.to_owned()));
         let id = |network: &Network| network.id.to_string();
-        find(named, self.networks.values(), id, reference).map_err(|is_ambiguous| {
-            let reference = reference.to_owned();
-            if is_ambiguous {
-                IntentError::AmbiguousNetwork { reference }
-            } else {
-                IntentError::NoSuchNetwork { reference }
-            }
-        })
+        match matching(named, self.networks.values(), id, reference)[..] {
+            [only] => Ok(only),
+            [] => Err(IntentError::NoSuchNetwork { reference: reference.to_owned() }),
+            _ => Err(IntentError::AmbiguousNetwork { reference: reference.to_owned() }),
+        }
     }
 
     /// Finds a service by its name, its id or an unambiguous prefix of its id.
@@ -177,14 +174,11 @@ impl Intent {
     pub fn service(&self, reference: &str) -> Result<&Service, ServiceError> {
         let named = self.namesakes(reference).filter(|service| service.name.as_str() == reference);
         let id = |service: &Service| service.id.to_string();
-        find(named, self.services.values(), id, reference).map_err(|is_ambiguous| {
-            let reference = reference.to_owned();
-            if is_ambiguous {
-                ServiceError::AmbiguousService { reference }
-            } else {
-                ServiceError::NoSuchService { reference }
-            }
-        })
+        match matching(named, self.services.values(), id, reference)[..] {
+            [only] => Ok(only),
+            [] => Err(ServiceError::NoSuchService { reference: reference.to_owned() }),
+            _ => Err(ServiceError::AmbiguousService { reference: reference.to_owned() }),
+        }
     }
 
     /// Finds a node by its host name, its id or an unambiguous prefix of its id.
@@ -194,14 +188,11 @@ impl Intent {
     /// that starts with `reference`.
     pub fn node(&self, reference: &str) -> Result<&Node, IntentError> {
         let named = self.nodes.values().filter(|node| node.hostname == reference);
-        find(named, self.nodes.values(), |node| node.id.to_string(), reference).map_err(|is_ambiguous| {
-            let reference = reference.to_owned();
-            if is_ambiguous {
-                IntentError::AmbiguousNode { reference }
-            } else {
-                IntentError::NodeNotFound { reference }
-            }
-        })
+        match matching(named, self.nodes.values(), |node| node.id.to_string(), reference)[..] {
+            [only] => Ok(only),
+            [] => Err(IntentError::NodeNotFound { reference: reference.to_owned() }),
+            _ => Err(IntentError::AmbiguousNode { reference: reference.to_owned() }),
+        }
     }
 
     /// Why the backends of a service cannot answer the clients of its published ports, if all its networks are internal.
@@ -331,23 +322,18 @@ impl Intent {
     }
 }
 
-/// Finds the only item that is `named` `reference` or, if no item has that name, the only one of all `items` whose id starts
-/// with `reference`. The error is `true` if several items match, and `false` if none does.
-fn find<'a, T>(
+/// Returns the items that are `named` `reference` or, if no item has that name, those of all `items` whose ids start with it.
+fn matching<'a, T>(
     named: impl Iterator<Item = &'a T>,
     items: impl Iterator<Item = &'a T>,
     id: impl Fn(&T) -> String,
     reference: &str,
-) -> Result<&'a T, bool> {
-    let exactly_one = |mut found: Vec<&'a T>| match found.pop() {
-        Some(item) if found.is_empty() => Ok(item),
-        last => Err(last.is_some()),
-    };
+) -> Vec<&'a T> {
     let by_name: Vec<&T> = named.collect();
     if !by_name.is_empty() {
-        return exactly_one(by_name);
+        return by_name;
     }
-    exactly_one(items.filter(|item| !reference.is_empty() && id(item).starts_with(reference)).collect())
+    items.filter(|item| !reference.is_empty() && id(item).starts_with(reference)).collect()
 }
 
 #[cfg(test)]
