@@ -17,7 +17,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_LOST: u8 = 2;
 
 /// The search for the MTU of the path to one peer. In each round, packets of several sizes are sent, in ascending order.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct PathMtu {
     /// The smaller MTU of the two nodes' devices.
     limit: u16,
@@ -40,23 +40,12 @@ pub(super) struct PathMtu {
 }
 
 impl PathMtu {
-    pub(super) const fn new(limit: u16) -> Self {
-        let since = Duration::ZERO;
-        Self {
-            limit,
-            known: None,
-            is_search: false,
-            since,
-            arrived: 0,
-            lost: 0,
-            searched: since,
-            reported: None,
-            is_in_doubt: false,
-        }
+    pub(super) fn new(limit: u16) -> Self {
+        Self { limit, ..Self::default() }
     }
 
     /// Sets the smaller MTU of the two nodes' devices. The search starts again if it has changed.
-    pub(super) const fn set_limit(&mut self, limit: u16) {
+    pub(super) fn set_limit(&mut self, limit: u16) {
         if limit != self.limit {
             *self = Self::new(limit);
         }

@@ -35,7 +35,7 @@ pub struct MergeOutcome {
 }
 
 /// All facts that a node knows.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct FactStore {
     pub(super) me: NodeId,
     generation: u64,
@@ -102,15 +102,7 @@ impl OwnerFacts {
 impl FactStore {
     /// Creates an empty store for the node `me`. `generation` must be higher at every start of the node's agent.
     pub fn new(me: NodeId, generation: u64) -> Self {
-        Self {
-            me,
-            generation,
-            own_endpoints: OwnEndpoints::default(),
-            own_keys: BTreeSet::new(),
-            own_encoded: BTreeMap::new(),
-            owners: BTreeMap::new(),
-            absent_since: BTreeMap::new(),
-        }
+        Self { me, generation, ..Self::default() }
     }
 
     /// Sets the facts that this node announces, and returns the changes since the last call.
