@@ -45,11 +45,7 @@ impl<'a> Request<'a> {
     pub(super) fn parse(frame: &'a [u8]) -> Option<Self> {
         let (ethernet, packet) = Ethernet2Header::from_slice(frame).ok()?;
         let sliced = SlicedPacket::from_ether_type(ethernet.ether_type, packet).ok()?;
-        let (source, destination) = match sliced.net.as_ref()? {
-            NetSlice::Ipv4(ip) => (ip.header().source_addr().into(), ip.header().destination_addr().into()),
-            NetSlice::Ipv6(ip) => (ip.header().source_addr().into(), ip.header().destination_addr().into()),
-            NetSlice::Arp(_) => return None,
-        };
+        let (source, destination) = addresses(&sliced)?;
         let syn_to = match &sliced.transport {
             Some(TransportSlice::Tcp(tcp)) if tcp.syn() && !tcp.ack() => Some(tcp.destination_port()),
             _ => None,
@@ -86,6 +82,15 @@ impl<'a> Request<'a> {
         let mut frame = Vec::with_capacity(packet.size(payload.len()));
         packet.write(&mut frame, payload).ok()?;
         if UdpHeader::LEN + payload.len() <= MAX_WHOLE { Some(vec![frame]) } else { fragments(&frame) }
+    }
+}
+
+/// A packet's source and destination.
+pub(super) fn addresses(packet: &SlicedPacket<'_>) -> Option<(IpAddr, IpAddr)> {
+    match packet.net.as_ref()? {
+        NetSlice::Ipv4(ip) => Some((ip.header().source_addr().into(), ip.header().destination_addr().into())),
+        NetSlice::Ipv6(ip) => Some((ip.header().source_addr().into(), ip.header().destination_addr().into())),
+        NetSlice::Arp(_) => None,
     }
 }
 

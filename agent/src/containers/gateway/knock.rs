@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use etherparse::{NetSlice, PacketBuilder, SlicedPacket, TcpOptionElement, TransportSlice, icmpv4, icmpv6};
+use etherparse::{PacketBuilder, SlicedPacket, TcpOptionElement, TransportSlice, icmpv4, icmpv6};
 use overlay_api::model::Protocol;
 use overlay_core::services::health::Knock;
 
-use super::frame::HOP_LIMIT;
+use super::frame::{HOP_LIMIT, addresses};
 
 /// Firewalls take a SYN without these for a scanner's.
 const WINDOW: u16 = 8192;
@@ -74,15 +74,6 @@ pub(super) fn read_answer(packet: &[u8]) -> Option<(Asked, Knock)> {
             Some((asked(Protocol::Udp, udp.source_port(), udp.destination_port()), Knock::Refused))
         }
         _ => None,
-    }
-}
-
-/// A packet's source and destination.
-fn addresses(packet: &SlicedPacket<'_>) -> Option<(IpAddr, IpAddr)> {
-    match packet.net.as_ref()? {
-        NetSlice::Ipv4(ip) => Some((ip.header().source_addr().into(), ip.header().destination_addr().into())),
-        NetSlice::Ipv6(ip) => Some((ip.header().source_addr().into(), ip.header().destination_addr().into())),
-        NetSlice::Arp(_) => None,
     }
 }
 

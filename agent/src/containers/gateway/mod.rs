@@ -76,7 +76,7 @@ impl Gateway {
     ) -> anyhow::Result<Self> {
         Ok(Self {
             device: config.gateway_device.clone(),
-            resolver: Arc::new(Resolver::new(config.into(), Source::Agent(Box::new(live.clone())))?),
+            resolver: Arc::new(Resolver::new(live.settings(config), Source::Agent(Box::new(live.clone())))?),
             standby: Keeper::start(config, port, live.clone()),
             live,
             requests,

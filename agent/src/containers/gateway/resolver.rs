@@ -110,21 +110,11 @@ struct Draft {
     lookup: Option<Box<Lookup>>,
 }
 
-impl From<&Config> for Settings {
-    fn from(config: &Config) -> Self {
-        Self {
-            zone: config.dns_zone.clone(),
-            ttl: config.dns_ttl,
-            resolv_conf: config.resolv_conf.clone(),
-            named: None,
-        }
-    }
-}
-
 impl Live {
-    /// The settings for the standby.
+    /// The settings of the agent's resolver, and of the standby's.
     pub(super) fn settings(&self, config: &Config) -> Settings {
-        Settings { named: Some(self.named.id()), ..config.into() }
+        let Config { dns_zone, dns_ttl, resolv_conf, .. } = config.clone();
+        Settings { zone: dns_zone, ttl: dns_ttl, resolv_conf, named: Some(self.named.id()) }
     }
 
     /// `None` while the node is in no cluster, or lacks its address.
