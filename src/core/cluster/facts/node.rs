@@ -192,44 +192,21 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
 }
 
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
-    let EncodedNode {
-        vtep,
-        underlay_mtu,
-        version,
-        unreached,
-        shuts_down,
-        direct_routing,
-        mut private,
-        ejected,
-        advertisements,
-        troubles,
-    } = super::decode(body)?;
-    private.truncate(MAX_PRIVATE);
-    let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
-    let ejected = ejected.into_iter().take(MAX_EJECTED).map(EndpointId::from_bytes).collect();
-    let troubles = troubles.into_iter().take(MAX_TROUBLES).map(|(backend, port, is_ejected)| {
-        (
-            (EndpointId::from_bytes(backend), port),
-            if is_ejected { Trouble::Ejected } else { Trouble::Strained },
-        )
+    let node: EncodedNode = super::decode(body)?;
+    let unreached = node.unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since));
+    let troubles = node.troubles.into_iter().take(MAX_TROUBLES).map(|(backend, port, is_ejected)| {
+        let trouble = if is_ejected { Trouble::Ejected } else { Trouble::Strained };
+        ((EndpointId::from_bytes(backend), port), trouble)
     });
     Some(NodeFact {
-        vtep,
-        underlay_mtu,
-        version,
-        unreached,
-        shuts_down,
-        direct_routing,
-        private,
-        ejected,
+        unreached: unreached.collect(),
+        shuts_down: node.shuts_down,
+        direct_routing: node.direct_routing,
+        private: node.private.into_iter().take(MAX_PRIVATE).collect(),
+        ejected: node.ejected.into_iter().take(MAX_EJECTED).map(EndpointId::from_bytes).collect(),
         troubles: troubles.collect(),
-        lossy: BTreeSet::new(),
-        advertisements: advertisements.into_iter().take(MAX_FLOATING).collect(),
-        groups: Default::default(),
-        spares: Default::default(),
-        bans: Vec::new(),
-        host: [].into(),
-        report: Report::default(),
+        advertisements: node.advertisements.into_iter().take(MAX_FLOATING).collect(),
+        ..NodeFact::new(node.vtep, node.underlay_mtu, &node.version)
     })
 }
 

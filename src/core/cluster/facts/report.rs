@@ -58,7 +58,7 @@ pub struct Symptom {
 }
 
 /// What a node has found out about its path to another one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Path {
     /// The other node.
     pub to: NodeId,
@@ -122,21 +122,7 @@ impl Symptom {
 impl Path {
     /// A path about which nothing is known.
     pub fn new(to: NodeId) -> Self {
-        let (since, is_silent, hears, loss_percent, narrow, clock_ahead) = Default::default();
-        let [api, gossip_tcp, gossip_udp] = [Knock::Untried; 3];
-        Self {
-            to,
-            since,
-            is_silent,
-            hears,
-            loss_percent,
-            outages: None,
-            narrow,
-            api,
-            gossip_tcp,
-            gossip_udp,
-            clock_ahead,
-        }
+        Self { to, ..Self::default() }
     }
 
     /// The results for all of the agent's ports.
