@@ -1,7 +1,6 @@
 //! Record type 14: a ban that the node has made without the managers. Each is a record of its own, so a new one fits into a datagram.
 
 use overlay_api::model::Ban;
-use siphasher::sip128::SipHasher13;
 
 use super::RecordKey;
 use crate::cluster::intent::ban_key;
@@ -12,7 +11,7 @@ pub(super) const KIND: u8 = 14;
 pub const MAX_LOCAL_BANS: usize = 1024;
 
 pub(super) fn encode(bans: &[Ban]) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
-    let key = |ban| RecordKey { kind: KIND, id: SipHasher13::new().hash(ban_key(ban).as_bytes()).as_bytes() };
+    let key = |ban| RecordKey::hashed(KIND, ban_key(ban).as_bytes());
     bans.iter().take(MAX_LOCAL_BANS).map(move |ban| (key(ban), super::encode(ban)))
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::NetworkId;
-use siphasher::sip128::SipHasher13;
 
 use super::RecordKey;
 
@@ -17,7 +16,7 @@ const MAX_GROUPS: usize = 4096;
 pub(super) fn encode(groups: &BTreeSet<(NetworkId, IpAddr)>) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
     groups.iter().take(MAX_GROUPS).map(|(network, group)| {
         let body = super::encode(&(network.as_bytes(), group));
-        (RecordKey { kind: KIND, id: SipHasher13::new().hash(&body).as_bytes() }, body)
+        (RecordKey::hashed(KIND, &body), body)
     })
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
-use siphasher::sip128::SipHasher13;
 
 use super::RecordKey;
 
@@ -14,7 +13,7 @@ const MAX_PREFIXES: usize = 128;
 
 pub(super) fn encode(host: &BTreeSet<IpNet>) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
     let bodies = host.iter().take(MAX_PREFIXES).map(super::encode);
-    bodies.map(|body| (RecordKey { kind: KIND, id: SipHasher13::new().hash(&body).as_bytes() }, body))
+    bodies.map(|body| (RecordKey::hashed(KIND, &body), body))
 }
 
 /// Adds a record to `host`, within the limit.

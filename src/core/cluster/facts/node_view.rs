@@ -49,24 +49,20 @@ impl NodeView {
     pub(super) fn decode<'a>(records: impl Iterator<Item = (&'a RecordKey, Option<&'a [u8]>)>) -> Self {
         let mut view = Self::default();
         for (key, body) in records.filter_map(|(key, body)| Some((key, body?))) {
-            match key.kind {
-                node::KIND => view.fact = node::decode(body).or(view.fact.take()),
-                restart::KIND => view.restart_hold = restart::decode(body),
+            match (key.kind, &mut view.fact) {
+                (node::KIND, fact) => *fact = node::decode(body).or(fact.take()),
+                (restart::KIND, _) => view.restart_hold = restart::decode(body),
                 // The node's own record has a lower type, so it has been read.
-                kind @ (report::SYMPTOM | report::PATH) => {
-                    if let Some(fact) = &mut view.fact {
-                        report::decode_into(&mut fact.report, kind, body);
-                    }
+                (report::SYMPTOM | report::PATH, Some(fact)) => {
+                    report::decode_into(&mut fact.report, key.kind, body);
                 }
-                self_test::KIND => view.fact.iter_mut().for_each(|fact| fact.decode_self_test(key, body)),
-                node::LOSSY => view.fact.iter_mut().for_each(|fact| fact.decode_lossy(key)),
-                ban::KIND => view.fact.iter_mut().for_each(|fact| ban::decode_into(&mut fact.bans, body)),
-                host::KIND => view.fact.iter_mut().for_each(|fact| host::decode_into(&mut fact.host, body)),
-                group::KIND => {
-                    view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
-                }
-                kind @ (spare::STATE | spare::COVER | spare::DOCKER_DOWN | spare::FAILED) => {
-                    view.fact.iter_mut().for_each(|fact| fact.spares.decode(kind, body));
+                (self_test::KIND, Some(fact)) => fact.decode_self_test(key, body),
+                (node::LOSSY, Some(fact)) => fact.decode_lossy(key),
+                (ban::KIND, Some(fact)) => ban::decode_into(&mut fact.bans, body),
+                (host::KIND, Some(fact)) => host::decode_into(&mut fact.host, body),
+                (group::KIND, Some(fact)) => group::decode_into(&mut fact.groups, body),
+                (spare::STATE | spare::COVER | spare::DOCKER_DOWN | spare::FAILED, Some(fact)) => {
+                    fact.spares.decode(key.kind, body);
                 }
                 _ => {}
             }

@@ -5,6 +5,7 @@
 
 use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize, Serializer};
+use siphasher::sip128::SipHasher13;
 
 /// The key of a record among its owner's records. Nodes store and forward records of unknown types too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -13,6 +14,13 @@ pub struct RecordKey {
     pub kind: u8,
     /// The id within the type. It is zero for types that have only one record per owner.
     pub id: [u8; 16],
+}
+
+impl RecordKey {
+    /// The key of a record whose id is the hash of `name`.
+    pub(super) fn hashed(kind: u8, name: &[u8]) -> Self {
+        Self { kind, id: SipHasher13::new().hash(name).as_bytes() }
+    }
 }
 
 /// A record in the state of its last change.

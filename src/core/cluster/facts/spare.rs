@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use siphasher::sip128::SipHasher13;
 
 use super::RecordKey;
 
@@ -54,20 +53,10 @@ pub enum SpareState {
 
 impl SpareFacts {
     pub(super) fn encode(&self) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
-        let key = |kind, service: &str| RecordKey {
-            kind,
-            id: SipHasher13::new().hash(service.as_bytes()).as_bytes(),
-        };
-        let states = self
-            .states
-            .iter()
-            .take(MAX_SPARES)
-            .map(move |entry| (key(STATE, entry.0), super::encode(&entry)));
-        let failed = self
-            .failed
-            .iter()
-            .take(MAX_SPARES)
-            .map(move |service| (key(FAILED, service), super::encode(service)));
+        let states = self.states.iter().take(MAX_SPARES);
+        let states = states.map(|it| (RecordKey::hashed(STATE, it.0.as_bytes()), super::encode(&it)));
+        let failed = self.failed.iter().take(MAX_SPARES);
+        let failed = failed.map(|it| (RecordKey::hashed(FAILED, it.as_bytes()), super::encode(it)));
         let flags = [self.asks_for_cover.then_some(COVER), self.is_docker_down.then_some(DOCKER_DOWN)];
         states
             .chain(failed)
@@ -76,16 +65,12 @@ impl SpareFacts {
 
     /// Adds a record, within the limit.
     pub(super) fn decode(&mut self, kind: u8, body: &[u8]) {
-        if kind == COVER {
-            self.asks_for_cover = true;
-        } else if kind == DOCKER_DOWN {
-            self.is_docker_down = true;
-        } else if kind == FAILED {
-            if self.failed.len() < MAX_SPARES {
-                self.failed.extend(super::decode::<String>(body));
-            }
-        } else if self.states.len() < MAX_SPARES {
-            self.states.extend(super::decode::<(String, SpareState)>(body));
+        match kind {
+            COVER => self.asks_for_cover = true,
+            DOCKER_DOWN => self.is_docker_down = true,
+            FAILED if self.failed.len() < MAX_SPARES => self.failed.extend(super::decode::<String>(body)),
+            STATE if self.states.len() < MAX_SPARES => self.states.extend(super::decode::<(_, _)>(body)),
+            _ => {}
         }
     }
 }
