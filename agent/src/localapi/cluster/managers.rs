@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 
 use overlay_api::model::Role;
 use overlay_api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
-use overlay_core::cluster::intent::{Command, Intent, Secrets};
+use overlay_core::cluster::intent::{Command, Secrets};
 use overlayd_cluster::identity::{Authority, Secret, Token, TokenError};
 use overlayd_cluster::managers::{self, RaftRequestError};
 
+use super::recovery::own_node;
 use crate::error::internal;
 use crate::localapi::Context;
 use crate::node::state::MemberHandle;
@@ -53,13 +54,8 @@ pub(crate) async fn token(
     let secret = secret.0.parse().map_err(|error: TokenError| internal(error))?;
     let authority = secrets.ca.ok_or_else(|| internal(anyhow::anyhow!("the cluster has no CA")))?;
     let token = Token { ca: Authority::from(authority).digest()?, secret }.to_string();
-    Ok(JoinToken { role, token, manager: own_addr(&member.intent(), context, member)? })
-}
-
-fn own_addr(intent: &Intent, context: &Context, member: &MemberHandle) -> Result<SocketAddr, ApiError> {
-    let node = intent.nodes.get(&member.node);
-    let addr = node.map(|node| SocketAddr::new(node.addr, context.config.api_port));
-    addr.ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))
+    let manager = SocketAddr::new(own_node(member, &member.intent())?.addr, context.config.api_port);
+    Ok(JoinToken { role, token, manager })
 }
 
 pub(crate) async fn backup(context: Context) -> Result<Backup, ApiError> {

@@ -11,6 +11,7 @@ use overlayd_kernel::netlink::Netlink;
 use tokio::time::timeout;
 
 use super::entering::choose_addresses;
+use super::recovery::own_node;
 use crate::error::internal;
 use crate::localapi::Context;
 use crate::node::member::address::{find_original, is_displaced};
@@ -24,10 +25,7 @@ pub(crate) async fn set(
 ) -> Result<ClusterAddressSet, ApiError> {
     let member = context.member()?;
     let (me, intent, state) = (member.node, member.intent(), member.address.borrow().clone());
-    let known = intent
-        .nodes
-        .get(&me)
-        .ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))?;
+    let known = own_node(&member, &intent)?;
     let other = intent.nodes.values().filter(|node| node.id != me).max_by_key(|node| node.manager);
     let peer = manager.map(|manager| manager.ip()).or(other.map(|node| node.addr));
     let addresses = choose_addresses(&context, (advertise_addr, listen_addr), peer).await?;
