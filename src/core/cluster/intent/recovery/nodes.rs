@@ -98,18 +98,8 @@ fn newest_confirmed<'a, T: PartialEq>(
     part: fn(&Node) -> &T,
 ) -> Option<&'a Node> {
     let own = sources.replica_of(node).map(Revision::of);
-    let newer = sources.all().filter(|source| Some(Revision::of(source.intent)) > own);
-    let statements: Vec<_> =
-        newer.filter_map(|source| Some((source, source.intent.nodes.get(&node)?))).collect();
-    let weight = |of: &Node| {
-        statements
-            .iter()
-            .filter(|(_, it)| part(it) == part(of))
-            .map(|(source, _)| source.weight)
-            .sum::<usize>()
-    };
-    let confirmed = statements.iter().filter(|(_, it)| weight(it) >= CONFIRMED);
-    confirmed.max_by_key(|(source, _)| Revision::of(source.intent)).map(|(_, newest)| *newest)
+    let in_newer = |it: &'a Intent| it.nodes.get(&node).filter(|_| Some(Revision::of(it)) > own).map(part);
+    sources.newest_confirmed(in_newer)?.nodes.get(&node)
 }
 
 /// Returns the records of the `vouched` nodes that are no members yet. A node gets one only if two witnesses have its newest labels.
@@ -118,20 +108,9 @@ pub(super) fn records(intent: &Intent, vouched: &BTreeSet<NodeId>, sources: &Sou
     for id in vouched.iter().filter(|id| !intent.nodes.contains_key(id)) {
         let record_in = |intent: &Intent| Some(AbsentNode::of(intent, intent.nodes.get(id)?));
         let Some(newest) = record_in(sources.newest().intent) else { continue };
-        let statements: Vec<_> =
-            sources.all().filter_map(|source| Some((source, record_in(source.intent)?))).collect();
-        let weight = |record: &AbsentNode| {
-            statements
-                .iter()
-                .filter(|(_, other)| other == record)
-                .map(|(source, _)| source.weight)
-                .sum::<usize>()
-        };
-        let confirmed = statements
-            .iter()
-            .filter(|(_, record)| record.labels == newest.labels && weight(record) >= CONFIRMED);
-        if let Some((_, record)) = confirmed.max_by_key(|(source, _)| Revision::of(source.intent)) {
-            absent.insert(*id, record.clone(), intent);
+        let with_newest_labels = |it| record_in(it).filter(|record| record.labels == newest.labels);
+        if let Some(record) = sources.newest_confirmed(with_newest_labels).and_then(record_in) {
+            absent.insert(*id, record, intent);
         }
     }
     absent

@@ -108,6 +108,17 @@ impl<'a> Sources<'a> {
         self.0.iter()
     }
 
+    /// The newest intent with a `statement` that two witnesses make.
+    pub(super) fn newest_confirmed<T: PartialEq>(
+        &self,
+        statement: impl Fn(&'a Intent) -> Option<T>,
+    ) -> Option<&'a Intent> {
+        let is_confirmed = |it: T| self.weight(|other| statement(other).as_ref() == Some(&it)) >= CONFIRMED;
+        let confirmed =
+            self.all().map(|source| source.intent).filter(|it| statement(it).is_some_and(is_confirmed));
+        confirmed.max_by_key(|it| Revision::of(it))
+    }
+
     /// The replica of this node, if it is a witness.
     pub(super) fn replica_of(&self, node: NodeId) -> Option<&'a Intent> {
         self.all().find(|source| source.nodes.contains(&node)).map(|source| source.intent)
@@ -124,14 +135,18 @@ impl<'a> Sources<'a> {
         self.all().max_by_key(|source| Revision::of(source.intent)).unwrap_or(&self.0[0])
     }
 
+    /// The weight of the witnesses for whose intents this holds.
+    pub(super) fn weight(&self, holds: impl Fn(&'a Intent) -> bool) -> usize {
+        self.all().filter(|source| holds(source.intent)).map(|source| source.weight).sum()
+    }
+
     /// Whether this holds for two witnesses, or for the only one.
     pub(super) fn confirm(&self, holds: impl Fn(&Intent) -> bool) -> bool {
-        self.all().filter(|source| holds(source.intent)).map(|source| source.weight).sum::<usize>()
-            >= self.needed()
+        self.weight(holds) >= self.needed()
     }
 
     pub(super) fn needed(&self) -> usize {
-        self.all().map(|source| source.weight).sum::<usize>().clamp(1, CONFIRMED)
+        self.weight(|_| true).clamp(1, CONFIRMED)
     }
 
     /// All versions of the things that were not removed, in the order of their rank. A thing was removed if two newer
@@ -159,8 +174,7 @@ impl<'a> Sources<'a> {
         let needed = self.needed();
         let exists = |versions: &Vec<Candidate<'a, T>>| {
             let last_seen = versions.iter().map(|version| version.newest).max();
-            let newer = self.all().filter(|source| Some(Revision::of(source.intent)) > last_seen);
-            newer.map(|source| source.weight).sum::<usize>() < needed
+            self.weight(|it| Some(Revision::of(it)) > last_seen) < needed
         };
         let mut candidates: Vec<_> = versions.into_values().filter(exists).flatten().collect();
         candidates.sort_by_key(|it| Reverse((it.weight >= CONFIRMED, it.newest)));
