@@ -1,11 +1,11 @@
 //! Commands that change services. As in `apply`, all checks come before the first change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    ChosenVips, EndpointId, EndpointMode, Labels, Level, NetworkId, PortRange, Protocol, Publish, Seconds,
-    ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
+    ChosenVips, EndpointId, EndpointMode, Labels, Level, Name, NetworkId, PortRange, Protocol, Publish,
+    Seconds, ServiceId, ServiceOptions, Subnet, VIP_LABEL, Vip,
 };
 
 use super::error::service::PortUse;
@@ -21,34 +21,11 @@ pub const MAX_PUBLISHED: usize = 100;
 
 pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
     intent.check_egress(Some(&request.options.egress), &request.labels)?;
-    create_beside(intent, &mut Taken::default(), request)
-}
-
-fn create_beside(
-    intent: &mut Intent,
-    taken: &mut Taken,
-    request: &CreateService,
-) -> Result<Reply, IntentError> {
     if let Some(service) = intent.services.get(&request.id) {
         // Ids are random, so this is the same command again: the proposer did not get the first reply and retried.
         return Ok(Reply::Service(service.clone()));
     }
-    if let Some(other) = intent.namesakes(request.name.as_str()).next() {
-        return Err(ServiceError::ServiceExists { name: other.name.clone() }.into());
-    }
-    let service = Service {
-        id: request.id,
-        name: request.name.clone(),
-        networks: deduplicated(&request.networks),
-        publish: request.publish.clone(),
-        options: request.options.clone(),
-        vips: Vec::new(),
-        drained: BTreeMap::new(),
-        labels: request.labels.clone(),
-        awaited: None,
-        takes_aliases: false,
-    };
-    check_and_store(intent, taken, service)
+    put(intent, &mut Taken::default(), request)
 }
 
 /// Creates a service, or replaces the settings of the one that has its id.
@@ -57,15 +34,21 @@ pub(super) fn put(
     taken: &mut Taken,
     request: &CreateService,
 ) -> Result<Reply, IntentError> {
-    let Some(before) = intent.services.get(&request.id) else { return create_beside(intent, taken, request) };
+    let before = intent.services.get(&request.id);
+    if before.is_none() {
+        check_name(intent, &request.name)?;
+    }
     let service = Service {
+        id: request.id,
+        name: before.map_or(&request.name, |it| &it.name).clone(),
         networks: deduplicated(&request.networks),
         publish: request.publish.clone(),
         options: request.options.clone(),
+        vips: before.map(|it| it.vips.clone()).unwrap_or_default(),
+        drained: before.map(|it| it.drained.clone()).unwrap_or_default(),
         labels: request.labels.clone(),
         awaited: None,
         takes_aliases: false,
-        ..before.clone()
     };
     check_and_store(intent, taken, service)
 }
@@ -133,9 +116,7 @@ pub(super) fn drain(
 
 /// Adds a service of an earlier epoch. It keeps those of its virtual addresses that are still free.
 pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Reply, IntentError> {
-    if let Some(other) = intent.namesakes(service.name.as_str()).next() {
-        return Err(ServiceError::ServiceExists { name: other.name.clone() }.into());
-    }
+    check_name(intent, &service.name)?;
     service.networks = deduplicated(&service.networks);
     service.vips.retain(|Vip { network, address }| {
         let subnet = intent.networks.get(network).and_then(|network| network.subnet_of(*address));
@@ -233,6 +214,12 @@ fn check_and_store(
         intent.version += 1;
     }
     Ok(Reply::Service(service))
+}
+
+/// Checks that no service has this name yet.
+fn check_name(intent: &Intent, name: &Name) -> Result<(), ServiceError> {
+    let other = intent.namesakes(name.as_str()).next();
+    other.map_or(Ok(()), |other| Err(ServiceError::ServiceExists { name: other.name.clone() }))
 }
 
 fn find(intent: &Intent, id: ServiceId) -> Result<&Service, ServiceError> {
