@@ -13,7 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A map that reads and serializes as a [`BTreeMap`]. A copy costs nothing, and a change copies no other value. Two maps that come
 /// from a common one are compared at the cost of their differences.
-pub struct SharedMap<K, V>(OrdMap<K, Arc<V>>);
+#[derive(Clone, PartialEq, Eq)]
+pub struct SharedMap<K: Ord, V>(OrdMap<K, Arc<V>>);
 
 /// A key, with its former value and its new one.
 pub type Change<'a, K, V> = (&'a K, Option<&'a V>, Option<&'a V>);
@@ -22,7 +23,7 @@ pub type Change<'a, K, V> = (&'a K, Option<&'a V>, Option<&'a V>);
 type Iter<'a, K, V, T> = Map<ordmap::Iter<'a, K, Arc<V>, DefaultSharedPtr>, fn((&'a K, &'a Arc<V>)) -> T>;
 
 /// The place of a key in a [`SharedMap`].
-pub struct Entry<'a, K, V>(&'a mut SharedMap<K, V>, K);
+pub struct Entry<'a, K: Ord, V>(&'a mut SharedMap<K, V>, K);
 
 impl<K: Ord, V> SharedMap<K, V> {
     /// The value of a key.
@@ -141,15 +142,9 @@ impl<'a, K: Ord + Clone, V: Clone + Default> Entry<'a, K, V> {
     }
 }
 
-impl<K, V> Default for SharedMap<K, V> {
+impl<K: Ord, V> Default for SharedMap<K, V> {
     fn default() -> Self {
         Self(OrdMap::new())
-    }
-}
-
-impl<K, V> Clone for SharedMap<K, V> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
     }
 }
 
@@ -191,14 +186,6 @@ impl<K: Ord + Clone, V, const N: usize> From<[(K, V); N]> for SharedMap<K, V> {
         Self::from_iter(entries)
     }
 }
-
-impl<K: Ord, V: Eq> PartialEq for SharedMap<K, V> {
-    fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
-    }
-}
-
-impl<K: Ord, V: Eq> Eq for SharedMap<K, V> {}
 
 impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for SharedMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

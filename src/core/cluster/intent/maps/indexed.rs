@@ -21,7 +21,7 @@ pub trait Indexed: Clone {
 /// Objects by their ids. It reads, compares and serializes as a [`SharedMap`] of them, and indexes each object that enters
 /// it. No change can leave outdated keys behind. The default of `K` must be the lowest id.
 #[derive(Clone)]
-pub struct IndexedMap<K, V: Indexed> {
+pub struct IndexedMap<K: Ord, V: Indexed> {
     objects: SharedMap<K, V>,
     index: OrdSet<(V::Key, K)>,
     /// The objects that were borrowed for a change. They are not in the index until they are inserted again, so each search visits them.
@@ -111,13 +111,13 @@ impl<K: Ord + Copy + Default, V: Indexed> IndexedMap<K, V> {
     }
 }
 
-impl<K, V: Indexed> Default for IndexedMap<K, V> {
+impl<K: Ord, V: Indexed> Default for IndexedMap<K, V> {
     fn default() -> Self {
         Self { objects: SharedMap::default(), index: OrdSet::new(), borrowed: OrdSet::new() }
     }
 }
 
-impl<K, V: Indexed> Deref for IndexedMap<K, V> {
+impl<K: Ord, V: Indexed> Deref for IndexedMap<K, V> {
     type Target = SharedMap<K, V>;
 
     fn deref(&self) -> &Self::Target {
