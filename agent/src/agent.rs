@@ -137,8 +137,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark, bans.clone());
 
     let standby_port = standby::Port::open(&config);
-    let api =
-        LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?.with_dashboard(dashboard);
+    let api = LocalApi::bind(&config, examine, dashboard)?;
     let events = EventLoop::new(eventloop::Parts {
         config: config.clone(),
         store: store.clone(),

@@ -16,7 +16,7 @@ mod router;
 mod services;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -29,7 +29,7 @@ use overlayd_cluster::identity::Identity;
 use overlayd_cluster::listen;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::process::tasks;
-use tokio::net::UnixListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -117,17 +117,19 @@ pub struct LocalApi {
     listener: UnixListener,
     socket: PathBuf,
     examine: Examine,
-    dashboard: Option<tokio::net::TcpListener>,
+    /// The listener for the dashboard and the metrics.
+    dashboard: Option<TcpListener>,
 }
 
 impl LocalApi {
-    /// Binds the socket with mode 0660, so that only root and the members of `group` can connect. The default is
+    /// Binds the socket with mode 0660, so that only root and the members of its group can connect. The default is
     /// the group that may use Docker. The socket of an agent that is gone is replaced.
     ///
     /// # Errors
     /// Another agent answers on the socket, the path cannot be used, or the group does not exist.
-    pub fn bind(socket: &Path, group: Option<&str>, examine: Examine) -> anyhow::Result<Self> {
-        let group = group.map(group_id).transpose()?.or_else(docker_group);
+    pub fn bind(config: &Config, examine: Examine, dashboard: Option<TcpListener>) -> anyhow::Result<Self> {
+        let socket = config.socket.as_path();
+        let group = config.socket_group.as_deref().map(group_id).transpose()?.or_else(docker_group);
         if let Some(folder) = socket.parent() {
             std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         }
@@ -153,13 +155,7 @@ impl LocalApi {
             .with_context(|| format!("cannot set the group of {}", socket.display()))?;
         std::fs::set_permissions(socket, std::os::unix::fs::PermissionsExt::from_mode(0o660))
             .with_context(|| format!("cannot set the mode of {}", socket.display()))?;
-        Ok(Self { listener, socket: socket.to_owned(), examine, dashboard: None })
-    }
-
-    /// Sets the TCP listener for the dashboard and the metrics.
-    #[must_use]
-    pub fn with_dashboard(self, dashboard: Option<tokio::net::TcpListener>) -> Self {
-        Self { dashboard, ..self }
+        Ok(Self { listener, socket: socket.to_owned(), examine, dashboard })
     }
 
     /// Serves requests until `stop` completes.

@@ -79,15 +79,12 @@ pub(crate) async fn confirm(
     let answers = member.peers.ask_each(live_nodes(&member), KNOWS_ENDPOINTS, &request).await;
     let mut confirmed = EndpointsConfirmed::default();
     for (Node { hostname, .. }, answer) in answers {
-        match answer {
-            Ok(true) => {}
-            Ok(false) => {
-                confirmed
-                    .missing
-                    .push(UnconfirmedNode { hostname, cause: "it has not heard yet".to_owned() });
-            }
-            Err(error) => confirmed.missing.push(UnconfirmedNode { hostname, cause: error.to_string() }),
-        }
+        let cause = match answer {
+            Ok(true) => continue,
+            Ok(false) => "it has not heard yet".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        confirmed.missing.push(UnconfirmedNode { hostname, cause });
     }
     Ok(confirmed)
 }
