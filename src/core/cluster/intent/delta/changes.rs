@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::cluster::intent::{Block, Change, Grants, Indexed, IndexedMap, SharedMap};
+use crate::cluster::intent::{Block, Grants, Indexed, IndexedMap, SharedMap};
 
 /// The difference between two maps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,16 +32,8 @@ impl<K: Ord, V> MapDelta<K, V> {
 
 impl<K: Ord + Clone, V: Eq + Clone> MapDelta<K, V> {
     pub(super) fn between(old: &SharedMap<K, V>, new: &SharedMap<K, V>) -> Self {
-        Self::of(new.changes_since(old))
-    }
-
-    fn of<'a>(changes: impl Iterator<Item = Change<'a, K, V>>) -> Self
-    where
-        K: 'a,
-        V: 'a,
-    {
         let mut delta = Self::default();
-        for (key, _, new) in changes {
+        for (key, _, new) in new.changes_since(old) {
             match new {
                 Some(value) => drop(delta.put.insert(key.clone(), value.clone())),
                 None => drop(delta.gone.insert(key.clone())),
@@ -70,11 +62,9 @@ impl<K: Ord + Copy + Default, V: Indexed> MapDelta<K, V> {
 /// The blocks of a network are a list, sorted by their first addresses.
 impl MapDelta<IpAddr, Block> {
     pub(super) fn between_grants(old: &Grants, new: &Grants) -> Self {
-        let gone = old.blocks_not_in(new).map(|block| (&block.first, Some(block), None));
-        let mut delta =
-            Self::of(gone.chain(new.blocks_not_in(old).map(|block| (&block.first, None, Some(block)))));
-        delta.gone.retain(|first| !delta.put.contains_key(first));
-        delta
+        let put = BTreeMap::from_iter(new.blocks_not_in(old).map(|block| (block.first, *block)));
+        let gone = old.blocks_not_in(new).map(|block| block.first).filter(|first| !put.contains_key(first));
+        Self { gone: gone.collect(), put }
     }
 
     pub(super) fn apply_to_grants(self, grants: &mut Grants) {
