@@ -99,11 +99,7 @@ impl Proposals {
 
     /// Ends all requests that are under way. They hold the log of a membership that has stopped.
     pub(crate) fn abandon(&mut self) {
-        self.running.abort_all();
-        self.reclaims.abort_all();
-        self.reclaimed = None;
-        self.majority_check.abort_all();
-        self.unused_grants = attach::UnusedGrants::default();
+        *self = Self::default();
     }
 
     /// Proposes these commands after a delay, and repeats each one until a manager accepts or refuses it.
