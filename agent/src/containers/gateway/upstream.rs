@@ -47,23 +47,15 @@ pub(super) struct Reply {
 /// A resolver, and how to reach it.
 struct Server<'a> {
     address: SocketAddr,
-    /// The address from which it is asked.
-    source: IpAddr,
+    /// The network namespace, if it is Docker's resolver.
     netns: Option<&'a NetnsRef>,
     use_tcp: bool,
 }
 
 /// Asks the resolver that Docker runs in a network namespace.
 pub(super) async fn ask_docker(netns: &NetnsRef, query: &[u8]) -> Option<Reply> {
-    // Queries from other addresses would come back to the gateway.
-    let address = docker_dns::ADDRESS.into();
-    let server = Server {
-        address: SocketAddr::new(address, PORT),
-        source: address,
-        netns: Some(netns),
-        use_tcp: false,
-    };
-    server.ask(query, DOCKER_TIMEOUT).await
+    let address = SocketAddr::new(docker_dns::ADDRESS.into(), PORT);
+    Server { address, netns: Some(netns), use_tcp: false }.ask(query, DOCKER_TIMEOUT).await
 }
 
 /// Asks the host's resolvers as glibc does: the next one only if the one before fails or stays silent. Asking all at once
@@ -116,14 +108,12 @@ pub(super) fn question(query: &[u8]) -> Option<Query> {
 impl Server<'_> {
     fn of_host(server: &NameServer, use_tcp: bool) -> Self {
         let index = |interface: &str| if_nametoindex(interface).ok().or_else(|| interface.parse().ok());
-        let (address, source) = match server.address.to_canonical() {
-            IpAddr::V4(address) => ((address, PORT).into(), Ipv4Addr::UNSPECIFIED.into()),
-            IpAddr::V6(address) => {
-                let scope = server.interface.as_deref().and_then(index).unwrap_or(0);
-                (SocketAddrV6::new(address, PORT, 0, scope).into(), Ipv6Addr::UNSPECIFIED.into())
-            }
+        let scope = || server.interface.as_deref().and_then(index).unwrap_or(0);
+        let address = match server.address.to_canonical() {
+            IpAddr::V4(address) => (address, PORT).into(),
+            IpAddr::V6(address) => SocketAddrV6::new(address, PORT, 0, scope()).into(),
         };
-        Self { address, source, netns: None, use_tcp }
+        Self { address, netns: None, use_tcp }
     }
 
     /// Returns `None` if the resolver cannot be reached, or does not reply within `limit`.
@@ -169,7 +159,12 @@ impl Server<'_> {
     }
 
     async fn open(&self, kind: Type) -> Result<Socket> {
-        let source = SocketAddr::new(self.source, 0);
+        let source: SocketAddr = match self.address.ip() {
+            // Queries from other addresses would come back to the gateway.
+            own if self.netns.is_some() => (own, 0).into(),
+            IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+            IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+        };
         let open = move || {
             let socket = Socket::new(Domain::for_address(source), kind.nonblocking(), None)?;
             socket.bind(&source.into())?;
