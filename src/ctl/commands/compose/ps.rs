@@ -13,7 +13,7 @@ use super::outdated::is_outdated;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Start, Whole};
 use crate::list::{Filtered, Key, LsArgs, texts, unless_gone};
-use crate::output::{Columns, listing};
+use crate::output::{Columns, Console, listing};
 
 #[derive(Debug, Args)]
 pub(super) struct PsArgs {
@@ -67,7 +67,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &PsArgs) -> Result<(), Error
     let Invocation { client, source, out, progress } = invocation;
     let project = &source.project_name()?;
     let logins = std::cell::RefCell::new(Logins::new(client)?);
-    args.ls.show(client, &mut crate::output::Console { out, progress }, || {
+    args.ls.show(client, &mut Console { out, progress }, || {
         let mut logins = logins.borrow_mut();
         logins.refresh()?;
         let hosts = logins.find(project)?;
