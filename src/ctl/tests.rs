@@ -73,18 +73,21 @@ pub(crate) fn status_json(ready: bool, waiting_for: &str) -> String {
 }
 
 #[test]
-fn cluster_recover_succeeds_only_if_no_node_is_untold() {
+fn cluster_recover_fails_if_a_worker_is_not_told() {
     let id = "2b".repeat(16);
-    let nodes = format!(
-        r#"[{{"id":"{id}","hostname":"web-1","this":false,"status":"down","availability":"active","manager":null,
-        "addr":"10.0.0.1","version":"0.7.0","labels":{{}},"gossip_port":7946,"api_port":2377,"data_port":4789,"underlay":[]}}]"#
-    );
-    let recover = |waiting_for: &str| {
+    let nodes = |manager: &str| {
+        format!(
+            r#"[{{"id":"{id}","hostname":"web-1","this":false,"status":"down","availability":"active","manager":{manager},
+            "addr":"10.0.0.1","version":"0.7.0","labels":{{}},"gossip_port":7946,"api_port":2377,"data_port":4789,"underlay":[]}}]"#
+        )
+    };
+    let recover = |manager: &str, waiting_for: &str| {
         let recovered =
             format!(r#"{{"trust":{{"ca":"5d","manager":"10.0.0.2:2377"}},"waiting_for":[{waiting_for}]}}"#);
-        run("cluster recover --no-ssh", vec![http(200, &recovered), http(200, &nodes)])
+        let answers = [nodes(manager), recovered, nodes("null")];
+        run("cluster recover --no-ssh", answers.map(|answer| http(200, &answer)).into())
     };
-    let Outcome { result, stdout, .. } = recover(&format!("{id:?}"));
+    let Outcome { result, stdout, .. } = recover("null", &format!("{id:?}"));
     assert!(stdout.starts_with("These nodes do not follow this manager yet:\n  web-1\n"), "{stdout}");
     assert!(stdout.contains("\n    overlayctl cluster trust --ca 5d 10.0.0.2:2377\n"), "{stdout}");
     let report = result.unwrap_err().report();
@@ -93,7 +96,11 @@ fn cluster_recover_succeeds_only_if_no_node_is_untold() {
         "{report}"
     );
 
-    let outcome = recover("");
+    let only_the_lost_manager = recover(r#""unreachable""#, &format!("{id:?}"));
+    assert!(only_the_lost_manager.result.is_ok());
+    assert_eq!(only_the_lost_manager.stdout, stdout);
+
+    let outcome = recover("null", "");
     assert!(outcome.result.is_ok());
     assert_eq!(outcome.stdout, "All nodes trust this manager's CA.\n");
 }

@@ -69,7 +69,7 @@ fn a_worker_that_recovers_the_cluster_tells_the_nodes_on_which_the_user_can_log_
         let desk = Desk::new(lab, n3, heir)?;
         lost.kill()?;
         let recover = format!("--socket {} cluster recover", heir.socket().display());
-        let said = desk.expect(&recover, 1, "n3 follows this manager")?;
+        let said = desk.expect(&recover, 0, "n3 follows this manager")?;
         ensure!(
             said.contains("n1: ssh://server is not that node") && said.contains("cluster trust --ca"),
             "{said}"

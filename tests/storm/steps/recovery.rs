@@ -224,12 +224,12 @@ fn take_over(cluster: &mut Cluster<'_>, host: Host, keeps_logs: bool) -> Result<
     } else {
         lose_logs(cluster, &managers)?;
     }
-    // The former managers are untold, so the command fails even if the host has taken over.
+    // While other workers are untold, the command fails even if the host has taken over.
     let recover = |host: Host| -> Result<String> {
         let output = cluster.site.node(host).ctl_output(&["cluster", "recover", "--no-ssh"])?;
         let error = String::from_utf8(output.stderr)?;
         ensure!(
-            output.status.code() == Some(1) && error.contains("the recovery is not complete"),
+            output.status.success() || error.contains("the recovery is not complete"),
             "on {host}: {}: {error}",
             output.status
         );

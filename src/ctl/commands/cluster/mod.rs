@@ -93,8 +93,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// The worker uses its own replica of the cluster's state, and creates a new CA. Each other node must be told to trust
     /// that CA: this command does so over SSH, and prints the command for the nodes that it cannot reach. Containers keep
-    /// running. Run it again on the same node for the nodes that were down. It exits with 1 until each node, also a lost
-    /// manager, has been told or removed.
+    /// running. Run it again on the same node for the nodes that were down. It exits with 1 if a worker is not told.
     #[command(after_help = takeover::RECOVER_EXAMPLES)]
     Recover(takeover::RecoverArgs),
     /// Trust the new CA of a recovered cluster, and follow its manager

@@ -31,6 +31,9 @@ Examples:
   overlayctl cluster recover --no-ssh";
 
 pub(super) fn recover(client: &Client, args: RecoverArgs, out: &mut dyn Write) -> Result<(), Error> {
+    // The recovery makes them workers. They are lost, so nobody expects them to be told.
+    let mut former_managers = client.call(routes::LIST_NODE_DETAILS.request())?;
+    former_managers.retain(|node| node.row.manager.is_some());
     let ClusterRecovered { trust, waiting_for, report } = client.call(routes::RECOVER_CLUSTER.request())?;
     if let Some(mut report) = report {
         writeln!(out, "This node is now the only manager, with a new CA.\n")?;
@@ -42,9 +45,11 @@ pub(super) fn recover(client: &Client, args: RecoverArgs, out: &mut dyn Write) -
     nodes.sort_by_key(|node| node.row.hostname.clone());
     let terminal = Mutex::new(());
     let outcomes = steps::map(&nodes, |node| (!args.no_ssh).then(|| tell(client, node, &trust, &terminal)));
-    let mut untold = Vec::new();
+    let (mut untold, mut is_complete) = (Vec::new(), true);
     for (node, outcome) in nodes.iter().zip(outcomes) {
         let name = printable(&node.row.hostname);
+        is_complete &=
+            matches!(outcome, Some(Ok(()))) || former_managers.iter().any(|it| it.row.id == node.row.id);
         match outcome {
             Some(Ok(())) => writeln!(out, "{name} follows this manager.")?,
             Some(Err(error)) => untold.push(format!("{name}: {}", printable(&error.to_string()))),
@@ -61,9 +66,12 @@ pub(super) fn recover(client: &Client, args: RecoverArgs, out: &mut dyn Write) -
         list("These nodes do not follow this manager yet", &untold),
         trust.command()
     )?;
+    if is_complete {
+        return Ok(());
+    }
     let hint = "run the printed `cluster trust` command on each of them, or remove those that are lost for good with \
                 `overlayctl node rm --force NODE` on this manager; `overlayctl cluster recover` then succeeds there";
-    Err(failure("the recovery is not complete, because some nodes do not trust this manager's CA", hint))
+    Err(failure("the recovery is not complete, because some workers do not trust this manager's CA", hint))
 }
 
 /// What no replica has.
