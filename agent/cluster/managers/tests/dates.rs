@@ -189,7 +189,7 @@ async fn a_recovery_hears_only_members_whose_certificates_have_expired() {
     let manager = Manager::start().await;
     let me = manager.cluster.identity.node;
     let early = Member::join(&manager).await;
-    let saved = backup(&manager.role, manager.dir.path()).await.unwrap();
+    let saved = backup(&manager.role, manager.dir.path()).unwrap();
     let late = Member::join(&manager).await;
     manager.log.propose(network("since")).await.unwrap();
     for member in [&early, &late] {
@@ -202,7 +202,7 @@ async fn a_recovery_hears_only_members_whose_certificates_have_expired() {
     }
 
     let restoration = Restoration::new(&saved, node.clone()).unwrap();
-    let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), None).await.unwrap();
+    let inquiry = Inquiry::hold(&restoration.identity, &node, restoration.intent(), None).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let report = restoration.store(&store, &inquiry).unwrap();
@@ -216,7 +216,7 @@ async fn an_old_backup_does_not_bring_back_a_node_whose_removal_is_forgotten() {
     let manager = Manager::start().await;
     let id = manager.worker().await.membership.identity.node;
     let witnesses = [Member::join(&manager).await, Member::join(&manager).await];
-    let mut saved = backup(&manager.role, manager.dir.path()).await.unwrap();
+    let mut saved = backup(&manager.role, manager.dir.path()).unwrap();
     saved.taken_at -= u64::from(Cluster::CERT_LIFETIME.0) * 2;
     manager.log.propose(Command::RemoveNode { id, force: false }).await.unwrap();
     forget(&manager, id).await;
@@ -228,7 +228,7 @@ async fn an_old_backup_does_not_bring_back_a_node_whose_removal_is_forgotten() {
     manager.stop().await;
 
     let restoration = Restoration::new(&saved, node.clone()).unwrap();
-    let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), None).await.unwrap();
+    let inquiry = Inquiry::hold(&restoration.identity, &node, restoration.intent(), None).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let report = restoration.store(&store, &inquiry).unwrap();

@@ -1,3 +1,4 @@
+use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{CaKeys, State, apply};
 
 use super::*;
