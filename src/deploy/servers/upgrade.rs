@@ -225,6 +225,9 @@ fn faults(
     // The cluster had these faults before an agent could report them. The command comes back to them at its end.
     let awaited = [FindingKind::ClearText, FindingKind::PortWillClose, FindingKind::DockerUserBypassed];
     let findings = findings.filter(|finding| !awaited.iter().any(|kind| kind.is(&finding.kind)));
+    // An upgrade replaces no container. A manager of 0.6.0 takes those of an upgraded node for another release, because that
+    // node keeps the digest of their settings to itself.
+    let findings = findings.filter(|finding| !FindingKind::ReleasesMixed.is(&finding.kind));
     let unexamined = diagnosis.unexamined.iter().filter(|node| node_counts(&node.hostname));
     findings
         .map(|finding| finding.summary.clone())

@@ -131,6 +131,12 @@ fn clear_text_that_only_the_new_agents_report_stops_no_upgrade() {
 }
 
 #[test]
+fn releases_that_the_former_manager_takes_for_mixed_stop_no_upgrade() {
+    let after = diagnosis(&[finding(FindingKind::ReleasesMixed, "n2")], &[]);
+    assert!(new_faults(&diagnosis(&[], &[]), &after).is_empty());
+}
+
+#[test]
 fn fewer_dead_nodes_are_no_new_fault() {
     let down = |nodes: &[&str]| {
         let place = Place { nodes: nodes.iter().map(ToString::to_string).collect(), ..Place::default() };
