@@ -8,9 +8,11 @@ use crate::compose::{ClusterSurvey, ComposeError, ComposeService, Project, Proje
 /// Returns a note for each.
 pub fn follow_data(project: &mut Project, hosts: &[SurveyedHost]) -> Vec<String> {
     let home = |service: &ComposeService| {
+        // The data may be a later release's, for which this one has no use.
+        let mounts_any = !service.stores.is_empty() || service.anonymous_volume.is_some();
         let has_it = |host: &&SurveyedHost| {
             host.footprint.data.contains_key(&service.name)
-                && host.containers_of(&service.name).next().is_some()
+                && host.containers_of(&service.name).any(|it| mounts_any || it.anonymous_volume().is_some())
         };
         let homes = Vec::from_iter(hosts.iter().filter(has_it));
         (homes.len() == 1 && !service.deploy.is_spread()).then(|| homes[0])

@@ -431,6 +431,24 @@ fn a_move_is_no_release_and_a_rollback_leaves_the_service_with_its_data() {
 }
 
 #[test]
+fn a_release_without_volumes_keeps_its_constraints_whatever_data_a_later_one_has() {
+    let mut releases = Releases::new();
+    releases.stage.set("db", "volumes", json!([volume("data")]));
+    releases.stage.set("db", "deploy", on(2));
+    releases.up("one", &[]);
+
+    releases.stage.set("db", "volumes", json!([]));
+    releases.stage.set("db", "deploy", on(1));
+    let (mut project, cluster) = (releases.stage.project().unwrap(), &releases.stage.cluster);
+    assert_eq!(follow_data(&mut project, &cluster.hosts), [""; 0]);
+    let options = all_of(&project);
+    let planned = plan(&project, cluster, &options).unwrap();
+    let db = planned.services.iter().find(|it| it.service.name == "db").unwrap();
+    let homes = db.hosts.iter().filter(|(_, it)| it.count > 0).map(|(host, _)| cluster.hosts[*host].name());
+    assert_eq!(Vec::from_iter(homes), ["host-1"]);
+}
+
+#[test]
 fn a_copy_of_a_pulled_image_is_not_built_over() {
     let mut stage = built(&json!({}));
     stage.cluster.hosts[1].node.manager = true;
