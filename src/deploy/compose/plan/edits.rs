@@ -89,6 +89,21 @@ pub(in crate::compose) struct FolderState {
     pub(in crate::compose) record: FileSums,
 }
 
+impl FolderEdit {
+    /// Returns the edit that takes this one back, with the files that the host has kept.
+    #[must_use]
+    pub fn reversed(&self) -> Self {
+        let (files, replaced) = (self.replaced.clone(), self.files.clone());
+        Self {
+            record: self.record.after(&files),
+            files,
+            replaced,
+            is_of_release: true,
+            containers: Vec::new(),
+        }
+    }
+}
+
 impl Seed {
     /// Whether it has more than empty files and placeholders.
     pub fn has_content(&self) -> bool {
@@ -127,6 +142,14 @@ impl FileSums {
     /// Returns the sums at these paths, with a marker for each absent file.
     pub(in crate::compose) fn at<'p>(&self, paths: impl Iterator<Item = &'p Path>) -> Self {
         Self(paths.map(|path| (path.to_owned(), self.sum(path).to_owned())).collect())
+    }
+
+    /// Returns this record as it is once these files are written or removed.
+    fn after(&self, files: &Self) -> Self {
+        let mut record = files.clone();
+        record.fill_from(self);
+        record.0.retain(|_, sum| sum != ABSENT);
+        record
     }
 
     fn sum(&self, path: &Path) -> &str {
@@ -246,11 +269,9 @@ impl<'a> Planner<'a> {
             if !sees(service) {
                 continue;
             }
-            let mut record = copied.record.clone().unwrap_or_default();
+            let before = copied.record.clone().unwrap_or_default();
             let files = own.at(changed.iter().map(|path| path.as_path()));
-            let replaced = record.at(files.paths());
-            record.0.extend(files.0.clone());
-            record.0.retain(|_, sum| sum != ABSENT);
+            let (replaced, record) = (before.at(files.paths()), before.after(&files));
             let users = survey
                 .containers
                 .iter()

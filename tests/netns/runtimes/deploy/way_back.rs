@@ -84,6 +84,20 @@ fn an_edit_arrives_beside_a_file_that_the_container_has_written() {
 }
 
 #[test]
+fn a_restored_container_has_the_file_from_before_the_edit_that_has_failed() {
+    Stage::run(|stage| {
+        let file = FILE.replace("'echo", "'RELEASE=$$(cat /conf/release); echo");
+        stage.write("compose.yaml", &format!("{file}    volumes: [\"./conf:/conf\"]"))?;
+        stage.sh("mkdir conf; echo one >conf/release; compose up; echo broken >conf/release")?;
+        stage.expect("! compose up", &["the container before it runs again"])?;
+        ensure!(page(stage, PATIENCE)? == "one\n");
+        stage.expect("echo two >conf/release; compose up", &["you have edited ./conf/release"])?;
+        ensure!(page(stage, PATIENCE)? == "two\n");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_new_value_of_a_secret_is_deployed_and_a_restored_container_has_the_former_one() {
     Stage::run(|stage| {
         let file = FILE.replace("'echo", "'RELEASE=$$(cat /run/secrets/token); echo");

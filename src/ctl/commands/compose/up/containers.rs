@@ -13,7 +13,7 @@ use overlay_deploy::compose::{
 
 use super::copies::Folder;
 use super::deployment::Deployment;
-use super::hooks;
+use super::{edits, hooks};
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Host;
@@ -184,10 +184,28 @@ impl<'a> ServiceOnHost<'a> {
         })?;
         let _pause = Pause::begin(self.name, OnSignal::Warn);
         self.say(format!("going back to the former {}", self.name));
+        self.take_edits_back();
         self.deployment.ensure_cluster_service(self.plan, Some(awaited))?;
         let mut command = self.deployment.source.for_rendered(&self.deployment.project.name)?;
         command.envs(self.deployment.former.and_then(|it| it.variables_of(self.name)).into_iter().flatten());
         self.run_up(command, &file, &["--detach", "--force-recreate"], count)
+    }
+
+    /// Gives the former containers their files back, since an edit may be what has failed. One that other services see stays.
+    fn take_edits_back(&self) {
+        let surveyed = &self.deployment.cluster.hosts[self.index];
+        let is_own = |id: &String| surveyed.containers_of(self.name).any(|container| container.id == *id);
+        for folder in &self.plan.hosts[&self.index].folders {
+            let Some(edit) = folder.edit.as_ref().filter(|edit| edit.containers.iter().all(is_own)) else {
+                continue;
+            };
+            let written = self
+                .folder()
+                .and_then(|own| edits::write(&self.host.files(own.path), folder, &edit.reversed()));
+            if let Err(error) = written {
+                self.clients.reporter.warn(error.to_string());
+            }
+        }
     }
 
     /// Runs `compose up` for `scale` containers.

@@ -168,14 +168,12 @@ mod tests {
         let [before, after] = ["copy", "own"].map(|name| sums(&dir, name));
         fs::write(dir.path().join("record"), before.to_string()).unwrap();
         let replaced = FileSums::read(&format!("{before}absent  ./{ADDED}\n"));
-        let edit = |files: &FileSums, replaced: &FileSums, record: &FileSums, is_of_release| FolderEdit {
-            files: files.clone(),
-            replaced: replaced.clone(),
-            record: record.clone(),
-            is_of_release,
-            containers: vec!["id".to_owned()],
-        };
-        (dir, edit(&after, &replaced, &after, false), edit(&replaced, &after, &before, true))
+        let containers = vec!["id".to_owned()];
+        let forth =
+            FolderEdit { files: after.clone(), replaced, record: after, is_of_release: false, containers };
+        let back = FolderEdit { containers: forth.containers.clone(), ..forth.reversed() };
+        assert_eq!(back.record, before);
+        (dir, forth, back)
     }
 
     fn sums(dir: &TempDir, name: &str) -> FileSums {
