@@ -6,8 +6,10 @@ use std::str::FromStr;
 use ipnet::{IpNet, Ipv4Net};
 use schemars::JsonSchema;
 
-use crate::model::{Prefix, serde_as_text};
+use crate::model::{Invalid, Prefix, Subnet, serde_as_text};
 use crate::text::{Hinted, items, join};
+
+const HINT: &str = "write it as in 10.20.0.0/16, or auto";
 
 /// IPv4 ranges, in the order in which they are used. Users write a list with commas, or `auto` for none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
@@ -31,11 +33,13 @@ impl FromStr for AddressPool {
     fn from_str(text: &str) -> Result<Self, Hinted> {
         Prefix::check_host_bits(text)?;
         let range = |word: &str| match word.parse() {
-            Ok(IpNet::V4(range)) if (8..=Self::MAX_PREFIX).contains(&range.prefix_len()) => Ok(range),
-            _ => Err(Hinted::new(
-                format!("{word:?} is no IPv4 subnet from /8 to /{}", Self::MAX_PREFIX),
-                "write it as in 10.20.0.0/16, or auto",
-            )),
+            Ok(IpNet::V4(range)) if (8..=Self::MAX_PREFIX).contains(&range.prefix_len()) => {
+                let unusable = |error: Invalid| Hinted::new(error.to_string(), HINT);
+                Subnet::new(range.into(), None).map(|_| range).map_err(unusable)
+            }
+            _ => {
+                Err(Hinted::new(format!("{word:?} is no IPv4 subnet from /8 to /{}", Self::MAX_PREFIX), HINT))
+            }
         };
         match text.trim() {
             "auto" => Ok(Self::default()),

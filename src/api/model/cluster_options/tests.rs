@@ -75,3 +75,11 @@ fn allowed_ports_are_read_as_users_write_them() {
         );
     }
 }
+
+#[test]
+fn a_pool_from_which_no_network_could_take_a_subnet_is_refused() {
+    for pool in ["127.0.0.0/8", "10.20.0.0/16,224.0.0.0/8", "169.254.0.0/16"] {
+        let error = pool.parse::<AddressPool>().unwrap_err();
+        assert!(error.cause.contains("which no network can use"), "{pool}: {}", error.cause);
+    }
+}
