@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{Announcement, EndpointId, FloatingAddress, Name, Protocol};
+use overlay_api::model::{
+    Announcement, EndpointId, FloatingAddress, Name, Protocol, ServiceMembership, Weight,
+};
 use overlay_api::{Trace, TraceStage, TraceVerdict};
 
 use super::*;
@@ -10,6 +12,7 @@ use crate::cluster::facts::{Advertisement, NodeFact};
 use crate::diagnosis::events::tests::{dropped, roster, seen, syn, vip, world};
 use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, tcp};
 use crate::fixtures::{World, attachment, fact, node_id};
+use crate::services::families;
 
 const CLIENT: &str = "10.1.0.101:64512";
 const SERVER: &str = "10.1.0.102:80";
@@ -288,4 +291,17 @@ fn a_port_of_docker_names_its_container_and_its_clients() {
         *case.events(1) = vec![seen(10, Origin::Device, packet, Fate::Passed)];
         case.expect((client, &to), TraceVerdict::Failed, words);
     }
+}
+
+#[test]
+fn a_port_that_is_published_for_the_other_family_is_named() {
+    let mut case = Case::cut(0, 0);
+    let mut backend = attachment(2, &case.world.network("mynet"), [10, 1, 0, 102]);
+    backend.endpoint.service = Some(ServiceMembership::new("db".parse().unwrap(), Weight::default()));
+    backend.endpoint.labels.extend(families::label(&[families::parse("[::]:8080:80").unwrap()]));
+    case.world.add_remote(2, backend);
+    let (client, to) = ("203.0.113.9", "192.0.2.1:8080");
+    let packet = Headers { vni: None, ..syn(&case.world, (0, &format!("{client}:64512")), (0, to)) };
+    *case.events(1) = vec![seen(10, Origin::Device, packet, dropped("no_backend"))];
+    case.expect((client, to), TraceVerdict::Failed, "c2 publishes 8080 only for IPv6");
 }
