@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use overlay_api::model::Role;
 use overlay_api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
-use overlay_core::cluster::intent::{Command, Secrets};
+use overlay_core::cluster::intent::{Command, Intent, Secrets};
+use overlay_core::cluster::model::Node;
 use overlayd_cluster::identity::{Authority, Secret, Token, TokenError};
 use overlayd_cluster::managers::{self, RaftRequestError};
 
-use super::recovery::own_node;
 use crate::error::internal;
 use crate::localapi::Context;
 use crate::node::state::MemberHandle;
@@ -66,6 +66,14 @@ pub(crate) async fn backup(context: Context) -> Result<Backup, ApiError> {
         tracing::warn!(%error, "the managers' majority does not answer; the backup may lack the latest changes");
     }
     managers::backup(&member.role, context.store.dir()).map_err(|error| not_a_manager(&member, &error))
+}
+
+/// This node as the intent describes it.
+pub(super) fn own_node<'a>(member: &MemberHandle, intent: &'a Intent) -> Result<&'a Node, ApiError> {
+    intent
+        .nodes
+        .get(&member.node)
+        .ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))
 }
 
 /// Returns what only managers know. A node that has just started or become a manager opens its log first.

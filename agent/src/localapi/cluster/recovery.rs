@@ -146,15 +146,10 @@ pub(super) async fn wait_for_election(member: &MemberHandle) {
     drop(tokio::time::timeout(ELECTION_TIMEOUT, elected).await);
 }
 
-/// This node as the intent describes it.
-pub(super) fn own_node<'a>(member: &MemberHandle, intent: &'a Intent) -> Result<&'a Node, ApiError> {
-    intent
-        .nodes
-        .get(&member.node)
-        .ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))
-}
-
 /// This node as the intent describes it, with the address that it has now.
 pub(super) fn own_description(member: &MemberHandle, intent: &Intent) -> Result<Node, ApiError> {
-    Ok(Node { addr: member.address.borrow().addresses.advertised, ..own_node(member, intent)?.clone() })
+    Ok(Node {
+        addr: member.address.borrow().addresses.advertised,
+        ..managers::own_node(member, intent)?.clone()
+    })
 }

@@ -11,7 +11,7 @@ use overlayd_kernel::netlink::Netlink;
 use tokio::time::timeout;
 
 use super::entering::choose_addresses;
-use super::recovery::own_node;
+use super::managers::own_node;
 use crate::error::internal;
 use crate::localapi::Context;
 use crate::node::member::address::{find_original, is_displaced};
