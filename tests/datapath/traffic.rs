@@ -62,7 +62,11 @@ fn the_cache_serves_the_merged_packets_of_a_stream() {
 /// QUIC sends such bursts. The receiver's kernel must be able to cut them, for a socket that takes single datagrams.
 #[test]
 fn the_cache_serves_bursts_of_datagrams() {
-    let lab = TwoNodeLab::new(UnderlayFamily::V4);
+    [UnderlayFamily::V4, UnderlayFamily::V6].into_iter().for_each(check_bursts);
+}
+
+fn check_bursts(family: UnderlayFamily) {
+    let lab = TwoNodeLab::new(family);
     let [sender, receiver] = &lab.nodes;
     for v6 in [false, true] {
         let server = receiver.endpoint.enter(|| UdpSocket::bind((address(1, v6), 443)).unwrap());
@@ -76,6 +80,9 @@ fn the_cache_serves_bursts_of_datagrams() {
         }
         assert!(receiver.data_path.cache_hits().unwrap() >= hits + 10);
     }
+    let types = std::fs::read("/sys/kernel/btf/vmlinux").unwrap();
+    let can_remove_marks = types.split(|byte| *byte == 0).any(|name| name == b"BPF_F_ADJ_ROOM_DECAP_L4_UDP");
+    assert_eq!(receiver.host.counter("vx0", "rx_packets") == 0, can_remove_marks);
 }
 
 #[test]

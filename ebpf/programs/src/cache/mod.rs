@@ -30,12 +30,11 @@ mod table;
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::Address;
-use overlay_packet::ip;
 
 pub use self::keep::{keep_for_endpoint, keep_for_outside, keep_for_peer};
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
-use crate::packet::skb::{self, Outcome, Verdict};
+use crate::packet::skb::{Outcome, Verdict};
 use crate::tunnel::decap;
 
 /// Handles a packet that an endpoint sends. It passes if it needs the slow path, as in the next two functions.
@@ -72,10 +71,6 @@ extern "C" fn receive_from_cache(skb: *mut __sk_buff) -> u32 {
     let served = || {
         // SAFETY: this is the start of a step of the program.
         let (packet, offset) = unsafe { read::vxlan(ctx) }?;
-        // The VXLAN device must take merged datagrams, and `tc_overlay` asks again behind it.
-        if skb::is_gso(ctx) && packet.draft.key.protocol() == ip::protocol::UDP {
-            return None;
-        }
         find::decision(ctx, packet, offset)?;
         let removed = decap::remove_outer_headers(ctx, offset, packet.ip());
         Some(removed.and_then(|()| follow::deliver(ctx, packet, true)))

@@ -2,10 +2,10 @@
 //! [directly routed](direct_routing) TCP, and leaves other packets to the published ports.
 //!
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
-//! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
-//! can remove the tunnel's marks from merged packets. The endpoint's own network stack never looks at them, but a device that the
-//! endpoint forwards to might. That device also handles ARP, the packets of egress IPs, a client's fragment that would overtake the earlier
-//! ones, and all packets if the host has IPsec policies for VXLAN.
+//! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. Merged TCP
+//! keeps the tunnel's marks here. The endpoint's own TCP never looks at them, but a device that the endpoint forwards to might. The
+//! VXLAN device also handles bursts of UDP on older kernels, ARP, the packets of egress IPs, a client's fragment that would overtake the
+//! earlier ones, and all packets if the host has IPsec policies for VXLAN.
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
@@ -116,10 +116,6 @@ extern "C" fn receive_vxlan(skb: *mut __sk_buff, packet: *mut PacketContext, vni
 #[inline(always)]
 fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome {
     let (peer, ecn, offset) = (packet.ip().source(), packet.ip().ecn(), inner_offset(packet.ip()));
-    // The receiver's kernel cuts merged datagrams again, and fails if they have the tunnel's marks.
-    if skb::is_gso(ctx) && decap::has_udp_inside(ctx, offset) {
-        return Ok(leave_to_device(ctx));
-    }
     let inner = decap::check(ctx, packet, offset, vni, &peer);
     // tc_overlay counts what is wrong with a merged packet: there, it is one drop for each packet on the wire.
     if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint)
@@ -134,7 +130,10 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
     if ecn == ip::ecn::CE && inner.ecn == ip::ecn::NOT_ECT {
         return Err(DropReason::CongestionUnmarked);
     }
-    decap::remove_outer_headers(ctx, offset, packet.ip())?;
+    match decap::remove_outer_headers(ctx, offset, packet.ip()) {
+        Err(_) if decap::is_burst(ctx, packet.ip()) => return Ok(leave_to_device(ctx)),
+        removed => removed?,
+    }
     if ecn == ip::ecn::CE {
         mark_congestion(ctx, packet)?;
     }

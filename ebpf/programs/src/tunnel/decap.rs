@@ -4,7 +4,10 @@
 //! Both hooks that receive such packets share them: `tc_underlay`, which removes the outer headers itself, and `tc_overlay`
 //! behind the VXLAN device.
 
-use aya_ebpf::bindings::{BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
+use aya_ebpf::bindings::{
+    BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_TUNINFO_IPV6,
+    bpf_tunnel_key,
+};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Mac, Node, endpoint_flag, gateway_mac, ingress_mac};
@@ -16,13 +19,16 @@ use crate::packet::headers::Headers;
 use crate::packet::{extension, global, skb};
 use crate::state::groups;
 
+/// Linux 7.3 has it, and aya's bindings do not.
+const BPF_F_ADJ_ROOM_DECAP_L4_UDP: u32 = 1 << 10;
+
 /// An inner packet that has passed the checks.
 pub struct Inner {
     /// The index of the destination's host device; 0 if the packet leaves the overlay.
     pub ifindex: u32,
     /// Its ECN field.
     pub ecn: u8,
-    /// Whether the kernel merged several TCP segments into it that the destination itself receives, and does not forward.
+    /// Whether the kernel merged several segments or datagrams into it that the destination itself receives, and does not forward.
     pub is_merged_for_endpoint: bool,
     pub kind: Kind,
     /// The slot of the backend that it is for, or 0.
@@ -58,20 +64,23 @@ pub fn check(
     check_inner(ctx, packet, offset, vni, peer).map_err(|reason| explain(vni, peer, reason))
 }
 
-/// Whether the inner frame at `offset` has UDP right behind its IP header.
+/// Whether the packet is a burst of UDP datagrams (GSO, GRO). The receiver's kernel fails to segment one that has a tunnel's marks.
 #[inline(always)]
-pub fn has_udp_inside(ctx: &TcContext, offset: usize) -> bool {
-    let Ok([version, .., of_v6, _, _, of_v4]) = skb::load::<10>(ctx, offset + ethernet::LEN) else {
-        return false;
-    };
-    ip::protocol::UDP == if version >> 4 == 4 { of_v4 } else { of_v6 }
+pub fn is_burst(ctx: &TcContext, inner: &ip::Header) -> bool {
+    skb::is_gso(ctx) && inner.protocol() == ip::protocol::UDP
 }
 
-/// Removes the outer headers, except for the Ethernet header.
+/// Removes the outer headers, except for the Ethernet header. A [burst](is_burst) loses the tunnel's marks too. A kernel that cannot
+/// remove them refuses, and leaves the packet as it is.
 #[inline(always)]
 pub fn remove_outer_headers(ctx: &TcContext, by: usize, inner: &ip::Header) -> Result<(), DropReason> {
-    let added = skb::set_family(ctx, inner.is_v4())?;
-    let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
+    let (added, flags) = if is_burst(ctx, inner) {
+        let family = if inner.is_v4() { BPF_F_ADJ_ROOM_DECAP_L3_IPV4 } else { BPF_F_ADJ_ROOM_DECAP_L3_IPV6 };
+        (0, BPF_F_ADJ_ROOM_DECAP_L4_UDP | family)
+    } else {
+        (skb::set_family(ctx, inner.is_v4())?, 0)
+    };
+    let flags = u64::from(flags | BPF_F_ADJ_ROOM_FIXED_GSO);
     skb::adjust_room(ctx, -(by as i32 + added), flags, DropReason::DecapFailed)
 }
 
@@ -245,8 +254,8 @@ fn backend(vni: u32, ethernet: &ethernet::Header, header: &ip::Header) -> Result
     Err(DropReason::NotPublished)
 }
 
-/// Whether a merged packet consists of TCP segments that the endpoint itself receives. If the IP header does not account for all
-/// bytes that are `present`, the kernel has merged whole VXLAN packets, and not TCP segments.
+/// Whether a merged packet consists of segments or datagrams that the endpoint itself receives. If the IP header does not account
+/// for all bytes that are `present`, the kernel has merged whole VXLAN packets.
 ///
 /// A [global] function, so the kernel verifies it only once.
 #[unsafe(no_mangle)]
@@ -261,7 +270,7 @@ extern "C" fn ends_at(ifindex: u32, header: *const ip::Header, present: usize, f
     let for_it = from_outside || header.destination() == *own;
     endpoint.flags & (endpoint_flag::FORWARDS | endpoint_flag::OF_HOST) == 0
         && whole
-        && header.protocol() == ip::protocol::TCP
+        && matches!(header.protocol(), ip::protocol::TCP | ip::protocol::UDP)
         && for_it
 }
 
