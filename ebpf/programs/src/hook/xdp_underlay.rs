@@ -122,7 +122,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
 #[inline(always)]
 fn is_for_service(ctx: &XdpContext, packet: &ClientPacket) -> bool {
     maps::is_host_address(packet.key.destination)
-        && !held::is_held_in_xdp(ctx.ctx, &raw const packet.key, packet.port)
+        && !held::is_held_in_xdp(ctx.ctx, &raw const packet.key, packet.port, packet.transport.opens())
 }
 
 /// The id of the client's ban, or 0.

@@ -24,21 +24,35 @@ pub extern "C" fn is_held_in_tc(skb: *mut __sk_buff, packet: *mut PacketContext,
         return false;
     };
     let (client, asked) = (packet.source(), packet.destination());
-    is_held(skb.cast(), packet.transport.protocol, (&client.0, client.1), (&asked.0, asked.1), port)
+    let from = (!packet.transport.opens()).then_some((&client.0, client.1));
+    is_held(skb.cast(), packet.transport.protocol, from, (&asked.0, asked.1), port)
 }
 
-/// As [`is_held_in_tc`], for the packet with this key.
+/// As [`is_held_in_tc`], for the packet with this key. `opens` says whether it is a SYN.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn is_held_in_xdp(xdp: *mut xdp_md, key: *const FlowKey, port: *const Port) -> bool {
+pub extern "C" fn is_held_in_xdp(
+    xdp: *mut xdp_md,
+    key: *const FlowKey,
+    port: *const Port,
+    opens: bool,
+) -> bool {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(port)) = (unsafe { (key.as_ref(), port.as_ref()) }) else { return false };
-    let (client, asked) = ((&key.source, key.source_port), (&key.destination, key.destination_port));
-    is_held(xdp.cast(), key.protocol, client, asked, port)
+    let from = (!opens).then_some((&key.source, key.source_port));
+    is_held(xdp.cast(), key.protocol, from, (&key.destination, key.destination_port), port)
 }
 
+/// A SYN is for a listener, whoever has sent it, so it has no `from`. A flood then finds the kernel's bucket in the CPU's cache.
 #[inline(always)]
-fn is_held(ctx: *mut c_void, protocol: u8, from: (&Address, u16), to: (&Address, u16), port: &Port) -> bool {
+fn is_held(
+    ctx: *mut c_void,
+    protocol: u8,
+    from: Option<(&Address, u16)>,
+    to: (&Address, u16),
+    port: &Port,
+) -> bool {
+    let from = from.unwrap_or((to.0, 0));
     let is_udp = protocol == ip::protocol::UDP;
     // A DHCP client may read its server's answers from a packet socket, which no lookup finds (RFC 2131, RFC 8415).
     let is_lease = is_udp && matches!((from.1, to.1), (67, 68) | (547, 546));
