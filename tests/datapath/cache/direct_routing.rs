@@ -166,6 +166,23 @@ fn a_connection_that_repeats_all_its_data_keeps_its_pair_in_vxlan() {
     assert!((0..200).all(|_| !goes_directly(node, other.next())));
 }
 
+/// Slow start ends so on any link with small buffers.
+#[test]
+fn a_connection_that_loses_a_part_of_one_window_stays_direct() {
+    // A pause of this test looks like a timeout, and bars the pair.
+    eventually("the pair is not barred", || {
+        let node = &mut services(false).node;
+        share_a_link(node);
+        let mut stream = Stream::new(Packet::new(Way::Direct(REMOTE)));
+        stream.make_direct(node);
+        let window = Vec::from_iter((0..1000).map(|_| stream.next()));
+        for segment in window.iter().chain(&window[800..]) {
+            send(node, *segment);
+        }
+        !is_barred(node)
+    });
+}
+
 #[test]
 fn a_probe_is_answered_only_if_its_peer_has_sent_it_for_two_endpoints_of_one_network() {
     let (node, vni) = (&mut services(false).node, lab::vni().get());

@@ -17,8 +17,12 @@ use crate::shared::{Shared, field};
 const MAX_CREDIT: u64 = 8 << 20;
 /// A byte of credit lasts for so many nanoseconds. A connection that sends less than 250 KB a second is thus never busy.
 const BYTE_TIME: u64 = 4096;
-/// A repeated byte costs the credit of so many new ones. Congestion loses less than that share.
-const LOSS_FACTOR: u64 = 16;
+/// A repeated byte costs the credit of so many new ones: in the first segment after a loss, and in the rest of its window. Congestion
+/// loses seldom, but then up to half a window, as at the end of slow start.
+const FIRST_LOSS_FACTOR: u64 = 16;
+const LOSS_FACTOR: u64 = 2;
+/// No connection on a LAN has so many bytes in flight.
+const MAX_WINDOW: u32 = 64 << 20;
 /// A retransmission after such a silence comes from a timer: nothing has arrived.
 const TIMEOUT: u64 = 100 * MILLISECOND;
 
@@ -31,8 +35,10 @@ pub struct Stream {
     /// When the latest data left.
     seen: u64,
     credit: u32,
+    /// What `next` was when the latest loss was noticed (`recover` in RFC 6582).
+    recover: u32,
     /// 1 if the latest new data has left by the direct way.
-    is_direct: u32,
+    is_direct: u64,
 }
 
 /// What a segment is to its connection.
@@ -74,7 +80,12 @@ pub fn note(ctx: &TcContext, header: &ip::Header, now: u64) -> Option<Segment> {
         field!(stream.next).set(start.wrapping_add(length));
         was_busy.then_some(Segment::Busy(stream))
     } else {
-        credit = if silence < TIMEOUT { credit.saturating_sub(LOSS_FACTOR * u64::from(length)) } else { 0 };
+        let is_new_loss = !(1..MAX_WINDOW).contains(&field!(stream.recover).get().wrapping_sub(start));
+        if is_new_loss {
+            field!(stream.recover).set(field!(stream.next).get());
+        }
+        let factor = if is_new_loss { FIRST_LOSS_FACTOR } else { LOSS_FACTOR };
+        credit = if silence < TIMEOUT { credit.saturating_sub(factor * u64::from(length)) } else { 0 };
         (credit < BUSY && field!(stream.is_direct).get() != 0).then(|| {
             stream.set_direct(false);
             Segment::Lost
