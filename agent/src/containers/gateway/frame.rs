@@ -1,6 +1,5 @@
 //! The Ethernet frames between endpoints and the gateway.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 
 use etherparse::{
@@ -122,17 +121,9 @@ fn fragments(frame: &[u8]) -> Option<Vec<Vec<u8>>> {
     datagram.chunks(MAX_FRAGMENT).enumerate().map(fragment).collect()
 }
 
-/// Makes the frame of an IP packet to one of these endpoints.
-pub(super) fn to_endpoint(
-    packet: &[u8],
-    gateway: [u8; 6],
-    endpoints: &HashMap<IpAddr, [u8; 6]>,
-) -> Option<Vec<u8>> {
-    let (address, ether_type): (IpAddr, _) = if packet.first()? >> 4 == 4 {
-        (<[u8; 4]>::try_from(packet.get(16..20)?).ok()?.into(), EtherType::IPV4)
-    } else {
-        (<[u8; 16]>::try_from(packet.get(24..40)?).ok()?.into(), EtherType::IPV6)
-    };
-    let header = Ethernet2Header { source: gateway, destination: *endpoints.get(&address)?, ether_type };
-    Some([&header.to_bytes(), packet].concat())
+/// Makes the frame of an IP packet to an endpoint.
+pub(super) fn to_endpoint(packet: &[u8], gateway: [u8; 6], endpoint: [u8; 6]) -> Vec<u8> {
+    let is_v4 = packet.first().is_some_and(|first| first >> 4 == 4);
+    let ether_type = if is_v4 { EtherType::IPV4 } else { EtherType::IPV6 };
+    [&Ethernet2Header { source: gateway, destination: endpoint, ether_type }.to_bytes(), packet].concat()
 }

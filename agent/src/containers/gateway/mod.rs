@@ -133,7 +133,7 @@ impl Gateway {
                 },
                 () = self.live.changed() => {
                     self.watchdog.feed();
-                    checks.update(|vni| server.stack(vni));
+                    checks.update(|endpoint| server.stack(endpoint));
                     if !self.is_informed && self.has_caught_up() {
                         self.is_informed = true;
                         self.standby.say_serving();

@@ -1,4 +1,4 @@
-//! Handles the frames of the gateway device: it answers DNS queries, and passes all else to the network's TCP/IP stack.
+//! Handles the frames of the gateway device: it answers DNS queries, and passes all else to the endpoint's TCP/IP stack.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,6 +12,7 @@ use overlayd_kernel::tap::Tap;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::clients::ClientId;
 use super::dns::{Transport, read_message, write_message};
 use super::frame::Request;
 use super::resolver::{Answer, Origin, Resolver};
@@ -28,8 +29,8 @@ const TCP_IDLE: Duration = Duration::from_secs(2);
 pub(super) struct Server {
     pub(super) tap: Arc<Tap>,
     resolver: Arc<Resolver>,
-    /// The TCP/IP stacks of the networks that need one, by VNI.
-    stacks: HashMap<u32, RunningStack>,
+    /// The TCP/IP stacks of the endpoints that need one.
+    stacks: HashMap<ClientId, RunningStack>,
     /// The queries over UDP that wait for their responses.
     waiting: JoinSet<()>,
 }
@@ -98,36 +99,36 @@ impl Server {
         }
     }
 
-    /// Passes a packet to the TCP/IP stack of its network. Each connection for queries gets a socket when its SYN comes, so no
-    /// endpoint can use up those of others.
+    /// Passes a packet to the TCP/IP stack of its endpoint. Each connection for queries gets a socket when its SYN comes.
     fn receive(&mut self, request: &Request<'_>) {
-        let Some(stack) = self.stack(request.vni) else { return };
+        let client = (request.vni, request.client);
+        let Some(stack) = self.stack(client) else { return };
         if let Some(port) = request.syn_to.filter(|port| DNS_PORTS.contains(port))
-            && let Some(RunningStack { tasks, .. }) = self.stacks.get_mut(&request.vni)
+            && let Some(RunningStack { tasks, .. }) = self.stacks.get_mut(&client)
         {
-            let Some(permit) = self.resolver.admit_connection((request.vni, request.client)) else { return };
-            let serve = answer_over_tcp(request.vni, port, stack.listen(port), Arc::clone(&self.resolver));
+            let Some(permit) = self.resolver.admit_connection(client) else { return };
+            let origin = Origin { client, port, transport: Transport::Tcp };
+            let serve = answer_over_tcp(origin, stack.listen(port), Arc::clone(&self.resolver));
             while tasks.try_join_next().is_some() {}
             tasks.spawn(async move { drop((serve.await, permit)) });
         }
-        stack.receive(request.source, request.client, request.packet.to_vec());
+        stack.receive(request.packet.to_vec());
     }
 
-    /// Returns the TCP/IP stack of a network, which is made when it is needed first.
-    pub(super) fn stack(&mut self, vni: u32) -> Option<Arc<Stack>> {
+    /// Returns the TCP/IP stack of an endpoint, which is made when it is needed first.
+    pub(super) fn stack(&mut self, endpoint @ (vni, mac): ClientId) -> Option<Arc<Stack>> {
         let intent = self.resolver.intent()?;
         let stacks = &mut self.stacks;
         let network = intent.network_with_vni(vni)?;
         let gateways: Vec<_> = network.subnets.iter().map(|subnet| subnet.gateway).collect();
-        if stacks.get(&vni).is_none_or(|running| running.gateways != gateways) {
-            // Those of removed networks go at this occasion.
-            stacks.retain(|vni, _| intent.network_with_vni(*vni).is_some());
-            let stack = Arc::new(Stack::new(vni, gateways.iter().copied(), Arc::clone(&self.tap)));
+        if stacks.get(&endpoint).is_none_or(|running| running.gateways != gateways) {
+            stacks.retain(|_, running| !running.stack.is_unused());
+            let stack = Arc::new(Stack::new(vni, mac, gateways.iter().copied(), Arc::clone(&self.tap)));
             let mut tasks = JoinSet::new();
             tasks.spawn(tasks::endless("gateway stack", Arc::clone(&stack).run()));
-            stacks.insert(vni, RunningStack { gateways, stack, tasks });
+            stacks.insert(endpoint, RunningStack { gateways, stack, tasks });
         }
-        stacks.get(&vni).map(|running| Arc::clone(&running.stack))
+        stacks.get(&endpoint).map(|running| Arc::clone(&running.stack))
     }
 }
 
@@ -138,9 +139,8 @@ fn respond(request: &Request<'_>, message: &[u8], tap: &Tap) {
 }
 
 /// Answers the queries of one connection, until it ends or is idle.
-async fn answer_over_tcp(vni: u32, port: u16, listener: Listener, resolver: Arc<Resolver>) -> io::Result<()> {
+async fn answer_over_tcp(origin: Origin, listener: Listener, resolver: Arc<Resolver>) -> io::Result<()> {
     let mut connection = timeout(TCP_IDLE, listener.accept()).await??;
-    let origin = Origin { client: (vni, connection.mac), port, transport: Transport::Tcp };
     loop {
         let query = timeout(TCP_IDLE, read_message(&mut connection)).await??;
         let message = match resolver.answer(origin, &query) {

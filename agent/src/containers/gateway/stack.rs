@@ -1,7 +1,7 @@
-//! TCP connections and datagrams between the gateway of a network and its endpoints.
+//! TCP connections and datagrams between an endpoint and the gateway of its network.
 //!
-//! The host has none of these addresses, and the subnets of networks may overlap. So each network has a small TCP/IP stack
-//! of its own, behind the gateway device.
+//! The host has none of these addresses, and the subnets of networks may overlap. So the agent has small TCP/IP stacks behind the
+//! gateway device. A stack visits all its sockets for each packet, so each endpoint has one of its own.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -36,12 +36,11 @@ const MTU: usize = 1500;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which the SYN of a knock is sent again. A busy listener has room now and then.
 const SYN_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of endpoints whose MAC addresses are remembered.
-const MAX_NEIGHBOURS: usize = 4096;
 
-/// The connections of one gateway.
+/// The connections with one endpoint.
 pub(super) struct Stack {
     vni: u32,
+    mac: [u8; 6],
     tap: Arc<Tap>,
     state: Mutex<StackState>,
     /// Set when there may be packets to send.
@@ -52,8 +51,6 @@ struct StackState {
     interface: Interface,
     sockets: SocketSet<'static>,
     packets: Packets,
-    /// The MAC addresses of endpoints that sent something.
-    neighbours: HashMap<IpAddr, [u8; 6]>,
     /// Sockets that nobody uses any more. They are removed when the other end has confirmed their end.
     closing: Vec<SocketHandle>,
     /// The port that the last client socket got.
@@ -68,16 +65,14 @@ struct StackState {
 pub(super) struct TcpConnection {
     stack: Arc<Stack>,
     socket: SocketHandle,
-    /// The endpoint's MAC address.
-    pub(super) mac: [u8; 6],
 }
 
 /// A socket that takes one connection.
 pub(super) struct Listener(TcpConnection);
 
 impl Stack {
-    /// Makes the stack for a network with these gateway addresses. [`Stack::run`] sends its packets.
-    pub(super) fn new(vni: u32, gateways: impl Iterator<Item = IpAddr>, tap: Arc<Tap>) -> Self {
+    /// Makes the stack for the endpoint with this MAC address, in a network with these gateways. [`Stack::run`] sends its packets.
+    pub(super) fn new(vni: u32, mac: [u8; 6], gateways: impl Iterator<Item = IpAddr>, tap: Arc<Tap>) -> Self {
         let mut packets = Packets::default();
         // An endpoint may remember the connections of an earlier stack.
         let mut config = Config::new(HardwareAddress::Ip);
@@ -91,19 +86,23 @@ impl Stack {
             interface,
             sockets: SocketSet::new(Vec::new()),
             packets,
-            neighbours: HashMap::new(),
             closing: Vec::new(),
             last_port: rand::random_range(gateway_port::FIRST_CLIENT..=u16::MAX),
             knocks: HashMap::new(),
             failed_sends: 0,
         };
-        Self { vni, tap, state: Mutex::new(state), changed: Notify::new() }
+        Self { vni, mac, tap, state: Mutex::new(state), changed: Notify::new() }
     }
 
-    /// Takes an IP packet from the endpoint with the address `source` and this MAC address.
-    pub(super) fn receive(&self, source: IpAddr, mac: [u8; 6], packet: Vec<u8>) {
+    /// Whether nobody needs it: it has no work left, and no other owners than its server and [`Stack::run`].
+    pub(super) fn is_unused(self: &Arc<Self>) -> bool {
+        let is_idle = |state: &StackState| state.closing.is_empty() && state.packets.received.is_empty();
+        Arc::strong_count(self) <= 2 && is_idle(&self.state.lock())
+    }
+
+    /// Takes an IP packet from the endpoint.
+    pub(super) fn receive(&self, packet: Vec<u8>) {
         let mut state = self.state.lock();
-        state.learn(source, mac);
         if !state.knocks.is_empty()
             && let Some((asked, answer)) = knock::read_answer(&packet)
             && let Some(waiting) = state.knocks.remove(&asked)
@@ -129,13 +128,12 @@ impl Stack {
     /// Handles what was received, sends what is due, and returns the time after which more will be due.
     fn send(&self) -> Option<Duration> {
         let mut state = self.state.lock();
-        let StackState { interface, sockets, packets, neighbours, closing, failed_sends, .. } = &mut *state;
+        let StackState { interface, sockets, packets, closing, failed_sends, .. } = &mut *state;
         let now = Instant::now();
         interface.poll(now, packets, sockets);
         for packet in packets.sent.drain(..) {
-            if let Some(frame) = frame::to_endpoint(&packet, gateway_mac(self.vni), neighbours) {
-                *failed_sends += u64::from(!self.tap.send(&frame));
-            }
+            let frame = frame::to_endpoint(&packet, gateway_mac(self.vni), self.mac);
+            *failed_sends += u64::from(!self.tap.send(&frame));
         }
         closing.retain(|socket| {
             // Each connection has a port of its own, so late packets of an earlier one do no harm.
@@ -155,45 +153,38 @@ impl Stack {
         socket.listen(port).expect("a new socket can listen on any port but 0");
         let socket = self.state.lock().sockets.add(socket);
         // From here on, dropping the connection removes the socket.
-        Listener(TcpConnection { stack: Arc::clone(self), socket, mac: [0; 6] })
+        Listener(TcpConnection { stack: Arc::clone(self), socket })
     }
 
-    /// Connects to an endpoint with this MAC address.
+    /// Connects to the endpoint.
     ///
     /// # Errors
     /// The endpoint refuses the connection. If it does not answer, this waits.
-    pub(super) async fn connect(self: &Arc<Self>, to: SocketAddr, mac: [u8; 6]) -> io::Result<TcpConnection> {
+    pub(super) async fn connect(self: &Arc<Self>, to: SocketAddr) -> io::Result<TcpConnection> {
         let mut socket = new_socket();
         // The caller decides how long the endpoint may take.
         socket.set_timeout(None);
         let socket = {
             let mut state = self.state.lock();
-            state.learn(to.ip(), mac);
             let port = state.next_port();
             socket.connect(state.interface.context(), to, port).map_err(io::Error::other)?;
             state.sockets.add(socket)
         };
         self.changed.notify_one();
-        let connection = TcpConnection { stack: Arc::clone(self), socket, mac };
+        let connection = TcpConnection { stack: Arc::clone(self), socket };
         connection.established().await?;
         Ok(connection)
     }
 
-    /// Sends a datagram to an endpoint with this MAC address, and returns its first reply.
+    /// Sends a datagram to the endpoint, and returns its first reply.
     ///
     /// # Errors
     /// The message is too long. If the endpoint does not reply, this waits.
-    pub(super) async fn ask(
-        self: &Arc<Self>,
-        to: SocketAddr,
-        mac: [u8; 6],
-        message: &[u8],
-    ) -> io::Result<Vec<u8>> {
+    pub(super) async fn ask(self: &Arc<Self>, to: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
         let buffer = || udp::PacketBuffer::new(vec![udp::PacketMetadata::EMPTY], vec![0; MTU]);
         let mut socket = udp::Socket::new(buffer(), buffer());
         let socket = {
             let mut state = self.state.lock();
-            state.learn(to.ip(), mac);
             socket.bind(state.next_port()).map_err(io::Error::other)?;
             socket.send_slice(message, to).map_err(io::Error::other)?;
             Datagrams { stack: self, socket: state.sockets.add(socket) }
@@ -213,13 +204,12 @@ impl Stack {
         .await
     }
 
-    /// Finds out whether a port of an endpoint with this MAC address is open: by a SYN, after which the connection is reset, or
-    /// by an empty datagram. Returns `None` if the gateway cannot ask. If the endpoint does not answer, this waits.
-    pub(super) async fn knock(&self, protocol: Protocol, to: SocketAddr, mac: [u8; 6]) -> Option<Knock> {
+    /// Finds out whether a port of the endpoint is open: by a SYN, after which the connection is reset, or by an empty datagram.
+    /// Returns `None` if the gateway cannot ask. If the endpoint does not answer, this waits.
+    pub(super) async fn knock(&self, protocol: Protocol, to: SocketAddr) -> Option<Knock> {
         let (sender, mut answer) = oneshot::channel();
         let packet = {
             let mut state = self.state.lock();
-            state.learn(to.ip(), mac);
             let asked = Asked { protocol, from: state.next_port(), to };
             state.knocks.retain(|_, waiting| !waiting.is_closed());
             state.knocks.insert(asked, sender);
@@ -245,13 +235,6 @@ impl Stack {
 }
 
 impl StackState {
-    fn learn(&mut self, address: IpAddr, mac: [u8; 6]) {
-        if self.neighbours.len() >= MAX_NEIGHBOURS && !self.neighbours.contains_key(&address) {
-            self.neighbours.clear();
-        }
-        self.neighbours.insert(address, mac);
-    }
-
     /// Returns the port for the next client socket. The ports of earlier ones come again last.
     fn next_port(&mut self) -> u16 {
         self.last_port = self.last_port.checked_add(1).unwrap_or(gateway_port::FIRST_CLIENT);
@@ -286,14 +269,8 @@ impl Listener {
     /// # Errors
     /// The endpoint gave up before the connection was complete.
     pub(super) async fn accept(self) -> io::Result<TcpConnection> {
-        let Self(mut connection) = self;
-        connection.established().await?;
-        let state = connection.stack.state.lock();
-        let peer = state.sockets.get::<Socket>(connection.socket).remote_endpoint();
-        let mac = peer.and_then(|peer| state.neighbours.get(&peer.addr.into())).copied();
-        drop(state);
-        connection.mac = mac.ok_or(io::ErrorKind::NotConnected)?;
-        Ok(connection)
+        self.0.established().await?;
+        Ok(self.0)
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::probes::{PortState, Target};
+use super::clients::ClientId;
 use super::stack::Stack;
 use crate::node::state::AgentState;
 use crate::requests::Request;
@@ -61,7 +62,7 @@ struct Backend {
 
 impl PartialEq for Backend {
     fn eq(&self, other: &Self) -> bool {
-        let identity = |Self { target, .. }: &Self| (target.netns.id, target.address, target.mac);
+        let identity = |Self { target, .. }: &Self| (target.netns.id, target.address);
         identity(self) == identity(other)
             && Arc::ptr_eq(&self.target.stack, &other.target.stack)
             && (&self.checks, &self.udp_checks, &self.awaited)
@@ -85,8 +86,8 @@ impl HealthChecks {
         Self { state, requests, running: HashMap::new() }
     }
 
-    /// Checks the backends that are on this node now. `stack_of` returns the stack of a network by its VNI.
-    pub(super) fn update(&mut self, mut stack_of: impl FnMut(u32) -> Option<Arc<Stack>>) {
+    /// Checks the backends that are on this node now. `stack_of` returns the stack of an endpoint.
+    pub(super) fn update(&mut self, mut stack_of: impl FnMut(ClientId) -> Option<Arc<Stack>>) {
         let state = Arc::clone(&self.state.borrow());
         let intent = state.member.as_ref().map(crate::node::state::MemberHandle::intent).unwrap_or_default();
         let mut before = std::mem::take(&mut self.running);
@@ -107,9 +108,8 @@ impl HealthChecks {
             if container.and_then(ContainerInfo::unready).is_some() {
                 continue;
             }
-            let Some(stack) = stack_of(network.vni.get()) else { continue };
+            let Some(stack) = stack_of((network.vni.get(), endpoint.mac.bytes())) else { continue };
             let id = endpoint.id;
-            let mac = endpoint.mac;
             let checks = Checks::of(service, container);
             let udp_ports = health::awaited_udp_ports(service, container);
             // A check knows more than that any port is open.
@@ -117,7 +117,7 @@ impl HealthChecks {
                 .filter(|it| checks.is_none() || *it != Awaited::AnyPort);
             let backend = Backend {
                 endpoint: id,
-                target: Target { netns: netns.clone(), address, mac, stack },
+                target: Target { netns: netns.clone(), address, stack },
                 addresses: endpoint.addresses().collect(),
                 checks,
                 udp_checks: UdpChecks::of(service, container),

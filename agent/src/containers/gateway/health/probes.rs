@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{MacAddr, Protocol};
+use overlay_api::model::Protocol;
 use overlay_core::cluster::model::NetnsRef;
 use overlay_core::services::health::{AcceptQueue, Checks, Failure, Knock, PortLoad, Probe};
 use overlayd_kernel::{backend_sockets, clock, netns};
@@ -30,7 +30,6 @@ const UDP_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Target {
     pub(super) netns: NetnsRef,
     pub(super) address: IpAddr,
-    pub(super) mac: MacAddr,
     pub(super) stack: Arc<Stack>,
 }
 
@@ -70,7 +69,7 @@ impl Target {
                 let query = root_query();
                 let message = query.to_vec().map_err(|_| Failure::Unknown)?;
                 let failure = |cause: &str| Failure::Failed(format!("UDP port {port}: {cause}"));
-                let ask = self.stack.ask(self.socket(*port), self.mac.bytes(), &message);
+                let ask = self.stack.ask(self.socket(*port), &message);
                 match self.within(checks.timeout, ask).await? {
                     Some(Ok(reply)) if reply.starts_with(&query.id.to_be_bytes()) => Ok(()),
                     Some(Ok(_)) => Err(failure("the answer is not DNS")),
@@ -83,7 +82,7 @@ impl Target {
 
     /// Knocks at a UDP port. Returns `None` if that was not possible.
     pub(super) async fn knock_udp(&self, port: u16) -> Option<Knock> {
-        let knock = self.stack.knock(Protocol::Udp, self.socket(port), self.mac.bytes());
+        let knock = self.stack.knock(Protocol::Udp, self.socket(port));
         self.within(UDP_TIMEOUT, knock).await.ok()?.unwrap_or(Some(Knock::Unanswered))
     }
 
@@ -119,7 +118,7 @@ impl Target {
 
     /// Makes a half-open check. Returns `None` after the timeout.
     async fn knock_tcp(&self, port: u16, checks: &Checks) -> Result<Option<()>, Failure> {
-        let knock = self.stack.knock(Protocol::Tcp, self.socket(port), self.mac.bytes());
+        let knock = self.stack.knock(Protocol::Tcp, self.socket(port));
         match self.within(checks.timeout, knock).await? {
             Some(Some(Knock::Answered)) => Ok(Some(())),
             Some(Some(Knock::Refused)) => Err(refusal(port)),
@@ -130,7 +129,7 @@ impl Target {
 
     /// Returns `None` after the timeout.
     async fn connect(&self, port: u16, checks: &Checks) -> Result<Option<TcpConnection>, Failure> {
-        let connect = self.stack.connect(self.socket(port), self.mac.bytes());
+        let connect = self.stack.connect(self.socket(port));
         self.within(checks.timeout, connect).await?.transpose().map_err(|error| match error.kind() {
             ErrorKind::ConnectionRefused => refusal(port),
             _ => Failure::Unknown,
