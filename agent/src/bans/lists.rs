@@ -8,12 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use overlay_api::model::{Ban, Name};
+use overlay_api::model::{Ban, Name, NodeId};
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::backoff::Backoff;
 use overlay_core::bans::BanList;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::model::Node;
+use overlay_core::cluster::shared::{Change, SharedMap};
 use overlayd_cluster::peers::table::{BAN_LIST, STORE_BAN_LIST};
 use overlayd_cluster::store::ban_lists;
 use rand::seq::SliceRandom as _;
@@ -92,9 +93,7 @@ pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<Age
     let (mut done, mut lacking_since, mut pause) = (None, None, RETRY.min);
     loop {
         let member = states.borrow_and_update().member.clone();
-        if let Some(member) =
-            member.filter(|member| done != Some((member.node, member.intent().bans.clone())))
-        {
+        if let Some(member) = member.filter(|member| !is_done(&mut done, member)) {
             let intent = member.intent();
             let wanted: BTreeMap<_, _> = intent.bans.values().filter_map(Ban::list).collect();
             let error = update(&bans, &member, &wanted).await.err();
@@ -115,6 +114,16 @@ pub(super) async fn keep_current(bans: Bans, mut states: watch::Receiver<Arc<Age
             return;
         }
     }
+}
+
+/// Whether the node and the lists are still those in `done`, which then gets the present bans.
+fn is_done(done: &mut Option<(NodeId, SharedMap<String, Ban>)>, member: &MemberHandle) -> bool {
+    let bans = member.intent().bans.clone();
+    let is_list = |(_, before, after): Change<'_, _, Ban>| after.or(before).and_then(Ban::list).is_some();
+    let kept =
+        done.take().filter(|(node, former)| *node == member.node && !bans.changes_since(former).any(is_list));
+    *done = kept.map(|(node, _)| (node, bans));
+    done.is_some()
 }
 
 /// Tries once to get each list in its `wanted` version, and forgets all other lists.

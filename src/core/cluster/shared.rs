@@ -56,11 +56,6 @@ impl<K: Ord, V> SharedMap<K, V> {
         self.each(|(key, value)| (key, &**value))
     }
 
-    /// The entries, with values that can be kept without a copy.
-    pub fn shared(&self) -> impl Iterator<Item = (&K, &Arc<V>)> {
-        self.0.iter()
-    }
-
     /// The keys in order.
     pub fn keys<'a>(&'a self) -> Iter<'a, K, V, &'a K> {
         self.each(|(key, _)| key)

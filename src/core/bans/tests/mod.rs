@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::facts::{FactStore, MAX_LOCAL_BANS, NodeFact, View};
-use crate::cluster::intent::{BanCommand, Command, Intent, IntentDelta, IntentError, MAX_LISTED};
+use crate::cluster::intent::{BanCommand, Command, Intent, IntentDelta, IntentError, MAX_LISTED, ban_key};
 use crate::fixtures::{World, apply, create_service, fact, node_id, publish, service, set_zone, zone_a};
 
 mod lists;
@@ -345,6 +345,24 @@ fn nested() -> impl Strategy<Value = Vec<(IpNet, u64)>> {
 }
 
 proptest! {
+    #[test]
+    fn tables_that_follow_changes_equal_new_ones(versions in prop::collection::vec(nested(), 1..6)) {
+        let (mut intent, mut followed) = (intent(), BanTables::default());
+        for (now, bans) in (NOW..).zip(versions) {
+            // Some bans stay, some are replaced, and some go.
+            intent.bans.retain(|_, ban| ban.until.is_some_and(|until| until % 2 == now % 2));
+            for (prefix, end) in bans {
+                let ban = ban(&prefix.to_string(), &["web", "api"][..end as usize % 3], Some(NOW + end));
+                intent.bans.insert(ban_key(&ban), ban);
+            }
+            let (time, uptime) = (Duration::from_secs(now), Duration::from_secs(now - NOW));
+            let [next, new] = [&followed, &BanTables::default()].map(|it| it.updated(&intent, &Arc::default(), time, uptime).unwrap());
+            prop_assert_eq!(&next.singles, &new.singles);
+            prop_assert!(intent.bans.values().all(|ban| next.has(ban) != ban.has_ended(now)));
+            followed = next;
+        }
+    }
+
     /// The kernel finds the longest prefix only, and the agent may be away when a ban ends.
     #[test]
     fn the_kernel_bans_exactly_while_some_ban_lasts_also_in_the_middle_of_a_change(before in nested(), after in nested()) {
