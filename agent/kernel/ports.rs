@@ -132,12 +132,14 @@ pub struct Connected {
 /// # Errors
 /// The kernel's tables cannot be read.
 pub fn connections() -> io::Result<Vec<Connected>> {
-    let listening: BTreeSet<_> = listeners()?.into_iter().map(|it| (it.protocol, it.port)).collect();
     let mut connections = Vec::new();
     for (protocol, number) in [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)] {
-        for Row { address, port, other, state, .. } in all_sockets(protocol)? {
-            let is_accepted = listening.contains(&(protocol, port))
-                || port < FIRST_CLIENT_PORT && other.port() >= FIRST_CLIENT_PORT;
+        let sockets = all_sockets(protocol)?;
+        let listening =
+            BTreeSet::from_iter(sockets.iter().filter(|it| it.other.port() == 0).map(|it| it.port));
+        for Row { address, port, other, state, .. } in sockets {
+            let is_accepted =
+                listening.contains(&port) || port < FIRST_CLIENT_PORT && other.port() >= FIRST_CLIENT_PORT;
             let direction = if is_accepted { Direction::In } else { Direction::Out };
             let is_open = other.port() != 0 && !matches!(state, TCP_SYN_SENT | TCP_TIME_WAIT);
             if is_open && address != other.ip() && !other.ip().is_loopback() {
@@ -183,9 +185,9 @@ fn are_exhausted_towards_one_server() -> Option<()> {
     let range = setting("ip_local_port_range")?;
     let mut ends = range.split_whitespace().flat_map(str::parse::<u16>);
     let ports = ends.next()?..=ends.next()?;
-    let reuses = setting("tcp_tw_reuse")?.trim() == "1";
     // Reading the table walks the connections of all namespaces.
     (Sums::read().total() >= ports.len()).then_some(())?;
+    let reuses = setting("tcp_tw_reuse")?.trim() == "1";
     let mut by_server = BTreeMap::<SocketAddr, usize>::new();
     for Row { port, other, state, .. } in all_sockets(Protocol::Tcp).ok()? {
         let is_reused = reuses && state == TCP_TIME_WAIT;
@@ -240,11 +242,18 @@ pub(super) fn all_sockets(protocol: Protocol) -> io::Result<Vec<Row>> {
 }
 
 fn tables(protocol: Protocol) -> io::Result<impl Iterator<Item = impl BufRead>> {
-    let [ipv4, ipv6] = match protocol {
-        Protocol::Udp => ["udp", "udp6"],
-        Protocol::Tcp => ["tcp", "tcp6"],
+    // A table of UDP walks the buckets of all namespaces too, so one that is known to be empty is left out.
+    let of_udp = |name, sums, none: &str| match sock_diag::read(sums).contains(none) {
+        true => Ok(None),
+        false => open_table(name),
     };
-    Ok([open_table(ipv4)?, open_table(ipv6)?].into_iter().flatten())
+    let tables = match protocol {
+        Protocol::Udp => {
+            [of_udp("udp", "sockstat", "UDP: inuse 0 ")?, of_udp("udp6", "sockstat6", "UDP6: inuse 0\n")?]
+        }
+        Protocol::Tcp => [open_table("tcp")?, open_table("tcp6")?],
+    };
+    Ok(tables.into_iter().flatten())
 }
 
 /// Opens a file in `/proc/net`, unless the kernel lacks its subject. A table that cannot be opened is an error, because an

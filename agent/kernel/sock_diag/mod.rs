@@ -183,7 +183,7 @@ impl Sums {
 }
 
 /// A kernel without IPv6 lacks some of these files.
-fn read(name: &str) -> String {
+pub(crate) fn read(name: &str) -> String {
     fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
 }
 
