@@ -40,10 +40,14 @@ const PARALLEL_ATTACHES: usize = 16;
 /// changes cause.
 pub(crate) const SETTLE_TIME: Duration = Duration::from_millis(300);
 
-pub(crate) fn print(effort: &Effort) -> Result<()> {
-    // The lab keeps each namespace open.
+/// The lab keeps each namespace open.
+pub(crate) fn allow_most_files() -> Result<()> {
     let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)?;
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)?)
+}
+
+pub(crate) fn print(effort: &Effort) -> Result<()> {
+    allow_most_files()?;
     let counts = &COUNTS[..COUNTS.len() - usize::from(effort.is_rough)];
     let columns = counts.iter().map(|count| measure(effort, *count)).collect::<Result<Vec<_>>>()?;
     progress("");

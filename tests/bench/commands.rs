@@ -1,33 +1,51 @@
 //! What commands cost the agents, on a node of the usual size and on one of ten times that. Each size gets a new cluster.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsRawFd as _;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
+use nix::sys::socket::{Shutdown, shutdown};
 use overlay_harness::{Lab, Node, Topology};
 
 use crate::Effort;
-use crate::attaching::{SETTLE_TIME, cpu_seconds};
+use crate::attaching::{SETTLE_TIME, allow_most_files, cpu_seconds};
 use crate::report::{median, progress};
 
 /// The numbers of backends and of bans.
 const SIZES: [(usize, u32); 2] = [(40, 2_000), (400, 19_800)];
 
-/// The commands, each with the one that undoes it. `CLIENTS` stands for a hundred addresses.
+/// The commands, each with the one that undoes it. `CLIENTS` stands for a hundred addresses, and `GET` asks the dashboard.
 const COMMANDS: &[(&str, &str)] = &[
     ("status", ""),
     ("doctor", ""),
+    ("support -", ""),
+    ("trace web0 web1:80", ""),
     ("node ls", ""),
+    ("node inspect n1", ""),
+    ("node update n1 --label-add rack=1", "node update n1 --label-rm rack"),
     ("network ls", ""),
     ("network inspect bench", ""),
     ("network create other", "network rm other"),
+    ("network expose bench", "network unexpose bench"),
     ("endpoint ls", ""),
+    ("endpoint inspect bench/web0", ""),
     ("service ls", ""),
     ("service ps web", ""),
+    ("service inspect web", ""),
     ("service stats", ""),
     ("service create other --network bench --publish 8081:80", "service rm other"),
+    ("service update web --publish-add 8082:80", "service update web --publish-rm 8082"),
+    ("service drain web.web0", "service drain web.web0 --undo"),
+    ("address create front 198.51.100.99", "address rm front"),
     ("flow ls", ""),
+    ("flow flush --all", ""),
+    ("connections", ""),
     ("policy ls", ""),
+    ("policy check web0 web:80", ""),
     ("policy update bench --in-add 192.0.2.1", "policy update bench --in-rm 192.0.2.1"),
     ("policy suggest all", ""),
     ("export", ""),
@@ -35,24 +53,27 @@ const COMMANDS: &[(&str, &str)] = &[
     ("ban ls", ""),
     ("ban add 192.0.2.1", "ban rm 192.0.2.1"),
     ("ban add CLIENTS", "ban rm CLIENTS"),
+    ("GET /metrics", ""),
+    ("GET /overview.json", ""),
 ];
 
-/// So many backends end before the last row.
-const ENDING: usize = 40;
+/// The checks of a backend that has ended or hangs have settled by then.
+const CHECK_TIME: Duration = Duration::from_secs(12);
 
 /// A title, and the CPU time of the node and of its peer in milliseconds.
 type Row = (String, [f64; 2]);
 
 pub(crate) fn print(effort: &Effort, selection: &str) -> Result<()> {
+    allow_most_files()?;
     let [usual, large] = SIZES.map(|size| measure(effort, selection, size));
     progress("");
     let sizes = SIZES.map(|(backends, bans)| format!("{backends} backends, {bans} bans"));
-    println!("\n{:<58}{:>28}{:>28}", "CPU time of the agents, ms", sizes[0], sizes[1]);
-    println!("{:<58}{:>20}{:>8}{:>20}{:>8}{:>8}", "", "node", "peer", "node", "peer", "ratio");
+    println!("\n{:<62}{:>28}{:>28}", "CPU time of the agents, ms", sizes[0], sizes[1]);
+    println!("{:<62}{:>20}{:>8}{:>20}{:>8}{:>8}", "", "node", "peer", "node", "peer", "ratio");
     for ((title, usual), (_, large)) in usual?.into_iter().zip(large?) {
         let ratio = large[0] / usual[0];
         println!(
-            "{title:<58}{:>20.1}{:>8.1}{:>20.1}{:>8.1}{ratio:>8.1}",
+            "{title:<62}{:>20.1}{:>8.1}{:>20.1}{:>8.1}{ratio:>8.1}",
             usual[0], usual[1], large[0], large[1]
         );
     }
@@ -60,7 +81,7 @@ pub(crate) fn print(effort: &Effort, selection: &str) -> Result<()> {
 }
 
 fn measure(effort: &Effort, selection: &str, (backends, bans): (usize, u32)) -> Result<Vec<Row>> {
-    let lab = Lab::new(Topology::of(2).without_capture())?;
+    let lab = Lab::new(Topology::of(2).without_capture().config("dashboard_listen = '127.0.0.1:7948'"))?;
     let nodes @ [node, _] = lab.nodes();
     progress(&format!("making {backends} backends and {bans} bans"));
     lab.form_cluster()?;
@@ -69,9 +90,9 @@ fn measure(effort: &Effort, selection: &str, (backends, bans): (usize, u32)) -> 
     node.ctl(&["policy", "create", "bench", "--for", "all", "--in", "all port 80"])?;
     let backend = |number| {
         let endpoint = lab.attach(node, "bench", &format!("web{number}"), &["--service", "web"])?;
-        endpoint.netns.run(|| Ok(TcpListener::bind("0.0.0.0:80")?))
+        endpoint.netns.run(Backend::start)
     };
-    let _listeners = (0..backends).map(backend).collect::<Result<Vec<_>>>()?;
+    let servers = (0..backends).map(backend).collect::<Result<Vec<_>>>()?;
     for first in (0..bans).step_by(200) {
         run(node, &format!("ban add {}", clients(1_000 + first, 200)))?;
     }
@@ -96,10 +117,39 @@ fn measure(effort: &Effort, selection: &str, (backends, bans): (usize, u32)) -> 
             |costs: &[[f64; 2]]| [0, 1].map(|side| median(&Vec::from_iter(costs.iter().map(|it| it[side]))));
         rows.extend(lines.iter().zip(costs).map(|(line, costs)| (line.to_string(), middle(&costs))));
     }
-    (0..ENDING).try_for_each(|number| run(node, &format!("endpoint detach bench/web{number}")))?;
-    std::thread::sleep(Duration::from_secs(1));
-    rows.push(idle(&format!("each idle second, after {ENDING} backends have ended"))?);
+    let (ending, hanging) = servers.split_at(backends / 4);
+    ending.iter().try_for_each(Backend::end)?;
+    std::thread::sleep(CHECK_TIME);
+    rows.push(idle("each idle second, after a quarter of the backends has ended")?);
+    hanging.iter().for_each(|backend| backend.hangs.store(true, Ordering::Relaxed));
+    std::thread::sleep(CHECK_TIME);
+    rows.push(idle("each idle second, while the others hang")?);
     Ok(rows)
+}
+
+/// A program that closes each connection at once.
+struct Backend {
+    listener: TcpListener,
+    hangs: Arc<AtomicBool>,
+}
+
+impl Backend {
+    fn start() -> Result<Self> {
+        let this = Self { listener: TcpListener::bind("0.0.0.0:80")?, hangs: Arc::default() };
+        let (listener, hangs) = (this.listener.try_clone()?, Arc::clone(&this.hangs));
+        std::thread::spawn(move || while listener.accept().is_ok() && !hangs.load(Ordering::Relaxed) {});
+        Ok(this)
+    }
+
+    fn end(&self) -> Result<()> {
+        Ok(shutdown(self.listener.as_raw_fd(), Shutdown::Read)?)
+    }
+}
+
+impl Drop for Backend {
+    fn drop(&mut self) {
+        drop(self.end());
+    }
 }
 
 /// The milliseconds that a command costs beyond those that each second costs `at_rest`.
@@ -110,6 +160,10 @@ fn cost(nodes: [&Node; 2], line: &str, at_rest: [f64; 2]) -> Result<[f64; 2]> {
 }
 
 fn run(node: &Node, line: &str) -> Result<()> {
+    if let Some(path) = line.strip_prefix("GET ") {
+        let url = format!("http://127.0.0.1:7948{path}");
+        return node.netns().output(Command::new("curl").args(["-sSf", "--noproxy", "*", &url])).map(drop);
+    }
     node.ctl_output(&Vec::from_iter(line.split(' '))).and_then(|output| {
         // The findings of `doctor` are no failure of the command.
         anyhow::ensure!(output.status.success() || line == "doctor", "{line}: {output:?}");

@@ -18,7 +18,11 @@ const TWO_NETWORKS: &str = "the same with routing rules";
 const MEASUREMENTS: [Measurement; 4] = [
     ROUND_TRIP.with_goals(&[(GUARDED, ToFirstPath(1.23))]),
     PACKETS.with_goals(&[(GUARDED, ToFirstPath(0.68))]),
-    CONNECTIONS.with_goals(&[(GUARDED, ToBeside(1.0)), (TWO_NETWORKS, ToBeside(1.0))]),
+    CONNECTIONS.with_goals(&[
+        (GUARDED, ToFirstPath(1.0 / 1.40)),
+        (GUARDED, ToBeside(1.0)),
+        (TWO_NETWORKS, ToBeside(1.0)),
+    ]),
     BURST.with_goals(&[(GUARDED, ToFirstPath(1.48))]),
 ];
 

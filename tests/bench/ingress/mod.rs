@@ -9,11 +9,12 @@ mod traffic;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay_harness::eventually;
+use overlay_harness::{Lab, eventually};
 
 use self::feeder::TURN;
 use self::nodes::{Forwarder, IngressNode};
 use self::traffic::{Frames, Packet, Service, Traffic};
+use crate::beside::Labs;
 use crate::chart::{Bar, Chart, Scale};
 use crate::compare::{self, Comparison, Figure, Label};
 use crate::report::progress;
@@ -41,6 +42,8 @@ const WITH_BANS: [Row; 2] = [
     Row { name: "known flows, 200,000 bans", traffic: UDP, goal: None },
     Row { name: "banned clients", traffic: Traffic { service: Service::CLOSED, ..SYNS }, goal: None },
 ];
+/// The time of a known flow beside these bans, as a multiple of its time without any.
+const GOAL_WITH_BANS: f64 = 1.03;
 
 const UDP: Traffic =
     Traffic { service: Service::OPEN, packet: Packet::Udp, is_ipv6: false, has_firewall: false };
@@ -117,7 +120,7 @@ fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<V
     compare::check_filter(filter, &Vec::from_iter(rows.iter().map(|row| row.name)))?;
     let rows = Vec::from_iter(rows.into_iter().filter(|row| row.name.contains(filter)));
     progress("making the lab of the ingress nodes");
-    let labs = nodes::labs()?;
+    let labs = Labs::new(nodes::topology())?;
     let nodes = nodes::set_up(&labs, &Vec::from_iter(rows.iter().map(|row| row.traffic.service)))?;
     let columns = Vec::from_iter(nodes[..nodes.len() - 1].iter().map(|node| node.label));
     println!("\nthe ingress node alone: {unit} for a packet, and the packets as a multiple of nftables'");
@@ -126,23 +129,38 @@ fn print_rows(rows: &[Row], filter: &str, unit: &str, rounds: usize) -> Result<V
     let mut results = Vec::new();
     for row in &rows {
         if WITH_BANS.iter().any(|it| it.name == row.name) {
-            nodes::ban(labs.own(), row.traffic)?;
+            labs.all().iter().try_for_each(|lab| nodes::ban(lab, row.traffic))?;
         }
         if row.traffic.has_firewall {
             nodes::load_firewalls(labs.own())?;
         }
-        let result = measure_row(row, &nodes, rounds).context(row.name)?;
+        let result = measure_row(row, &Vec::from_iter(&nodes), rounds).context(row.name)?;
         print_row(row, &columns, &result);
+        if row.name == WITH_BANS[0].name {
+            print_cost_of_bans(row, &nodes, rounds)?;
+        }
         results.push(result);
     }
     println!("{CAVEAT}");
     Ok(results)
 }
 
-fn measure_row(row: &Row, nodes: &[IngressNode<'_>], rounds: usize) -> Result<Comparison> {
+/// Two rows differ by a tenth without any cause. So XDP with the bans takes turns with XDP without them.
+fn print_cost_of_bans(row: &Row, nodes: &[IngressNode<'_>], rounds: usize) -> Result<()> {
+    let lab = Lab::new(nodes::topology())?;
+    let control = nodes::without_bans(&lab, row.traffic.service)?;
+    let xdp = Label { name: Forwarder::Xdp.name(), is_beside: false };
+    let others = nodes.iter().filter(|node| node.label == xdp).chain(nodes.last());
+    let result = measure_row(row, &Vec::from_iter([&control].into_iter().chain(others)), rounds)?;
+    let time = result.speed(xdp).context("XDP was not measured")?.recip();
+    println!("  XDP takes {time:.2} times as long as without bans (goal ≤ {GOAL_WITH_BANS})");
+    Ok(())
+}
+
+fn measure_row(row: &Row, nodes: &[&IngressNode<'_>], rounds: usize) -> Result<Comparison> {
     let traffic = row.traffic;
-    nodes.iter().try_for_each(IngressNode::flush_flows)?;
-    let nodes = Vec::from_iter(nodes.iter().filter(|node| node.handles(traffic)));
+    nodes.iter().try_for_each(|node| node.flush_flows())?;
+    let nodes = Vec::from_iter(nodes.iter().copied().filter(|node| node.handles(traffic)));
     let mut frames = nodes.iter().map(|node| node.frames(traffic)).collect::<Result<Vec<_>>>()?;
     warm_up(traffic, &nodes, &mut frames)?;
     if traffic.packet == Packet::Udp {

@@ -54,8 +54,16 @@ impl Forwarder {
     }
 }
 
-pub(super) fn labs() -> Result<Labs> {
-    Labs::new(Topology::of(1 + Forwarder::ALL.len() as u8).default_flow_table().without_capture())
+pub(super) fn topology() -> Topology {
+    Topology::of(1 + Forwarder::ALL.len() as u8).default_flow_table().without_capture()
+}
+
+/// Sets up a node with XDP in a cluster of its own, which gets no bans.
+pub(super) fn without_bans(lab: &Lab, service: Service) -> Result<IngressNode<'_>> {
+    let node = IngressNode::new(lab, Forwarder::Xdp, false)?;
+    ExternalNetwork::of(lab)?;
+    publish(lab, &[service])?;
+    Ok(IngressNode { label: Label { name: "no bans", is_beside: false }, ..node })
 }
 
 /// Sets up all nodes that this kernel can run. nftables is the first, and the baseline the last.

@@ -31,6 +31,9 @@ pub(super) const XDP: Hook =
 
 pub(super) const XDP_AND_FIREWALL: Hook = Hook { paths: ["XDP, a firewall", "XDP, SNAT, a firewall"], ..XDP };
 
+/// The path of a client with IPv6, whose backend has only IPv4.
+const TRANSLATED: &str = "XDP, IPv6 translated";
+
 /// One way to the backend.
 struct Layout {
     name: &'static str,
@@ -79,24 +82,21 @@ impl LayoutLab {
             if hook.paths == XDP_AND_FIREWALL.paths {
                 paths::load_firewall(ingress)?;
             }
-            let services = (PUBLISHED_PORT..).zip(["preserve", "snat"]).zip(hook.paths);
+            let mut services = vec![(hook.paths[0], "preserve"), (hook.paths[1], "snat")];
+            services.extend((hook.paths == XDP.paths).then_some((TRANSLATED, "preserve")));
             let mut layouts = Vec::new();
-            for ((port, source), name) in services {
+            for (port, (name, source)) in (PUBLISHED_PORT..).zip(services) {
                 let [tcp, udp] = ["tcp", "udp"].map(|protocol| format!("{port}:{BACKEND_PORT}/{protocol}"));
-                let service = ["service", "create", source, "--network", "bench", "--source-ip", source];
+                let service = &format!("port{port}");
+                let create = ["service", "create", service, "--network", "bench", "--source-ip", source];
                 // The backend listens only while it is measured.
                 let options = ["--publish", &tcp, "--publish", &udp, "--health", "none"];
-                ingress.ctl(&[&service[..], &options].concat())?;
-                let backend = lab.attach(backend_node, "bench", source, &["--service", source])?;
+                ingress.ctl(&[&create[..], &options].concat())?;
+                let backend = lab.attach(backend_node, "bench", service, &["--service", service])?;
                 let server = SocketAddr::from((backend.ip4(), BACKEND_PORT));
-                let through = |address: IpAddr| {
-                    ClientServer::new(client.clone(), backend.netns.clone(), server).through((address, port))
-                };
-                layouts.push(Layout { name, ends: through(ingress.addr()) });
-                if name == XDP.paths[0] {
-                    layouts
-                        .push(Layout { name: "XDP, IPv6 translated", ends: through(ingress.address(true)) });
-                }
+                let ends = ClientServer::new(client.clone(), backend.netns.clone(), server);
+                layouts
+                    .push(Layout { name, ends: ends.through((ingress.address(name == TRANSLATED), port)) });
             }
             Ok(layouts)
         })

@@ -14,11 +14,12 @@ use crate::report::progress;
 use crate::{Effort, http3};
 
 const MEASUREMENTS: [Measurement; 5] = [
+    // It needs the backends' UDP port, which the small packets keep to the end.
+    http3::DOWNLOAD,
     CONNECTIONS.with_goals(&[(XDP_AND_FIREWALL.paths[0], ToFirstPath(1.0))]),
     PACKETS.with_goals(&[(XDP.paths[0], ToFirstPath(2.0))]),
     STREAM,
     ROUND_TRIP,
-    http3::DOWNLOAD,
 ];
 
 /// Runs the measurements whose name contains `filter`, and prints the results.
