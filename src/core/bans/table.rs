@@ -96,7 +96,8 @@ impl BanTables {
         };
         let mut bans = intent.bans.clone();
         for (node, ban) in sources.local.in_force(intent, now) {
-            bans.insert(format!("{node} {}", ban_key(ban)), ban.clone());
+            // Two bans of a node have the same key once constraints have taken a service from one.
+            bans.insert(format!("{node} {} {:?}", ban_key(ban), ban.until), ban.clone());
         }
         let basis = Basis {
             sources: Arc::clone(sources),

@@ -324,6 +324,14 @@ fn a_ban_follows_its_services_name_and_the_clock() {
 }
 
 #[test]
+fn the_longer_one_of_a_workers_two_bans_with_one_key_holds() {
+    let mut local = LocalBans::default();
+    local.set(node_id(2), [60, 1].map(|time| ban("203.0.113.7", &["web"], Some(NOW + time))).into());
+    let tables = tables(&intent(), BanSources { local: Arc::new(local), ..BanSources::default() }, NOW);
+    assert!(matches!(tables.singles.entries(), [(_, BanEntry { until: 60, .. })]));
+}
+
+#[test]
 fn one_request_ends_the_bans_of_all_its_targets_or_of_none() {
     let (mut intent, local) = (intent(), LocalBans::default());
     let clients = "203.0.113.7 203.0.113.8 203.0.113.9";
