@@ -8,6 +8,11 @@ use overlay_core::diagnosis::doctor::NO_AGREEMENT_HINT;
 
 use crate::identity::Suspension;
 use crate::peers::Exclusion;
+use crate::peers::wire::MAX_REQUEST;
+
+/// The hint for a request or a change that is too large.
+pub const SEND_LESS_HINT: &str =
+    "send less at once, such as fewer or shorter labels; for many addresses, use `overlayctl ban import`";
 
 /// The hint for a manager whose certificate has the wrong dates.
 pub(super) const CLOCKS_HINT: &str = "check the clocks of this node and of that manager with `date`; once they are right, the \
@@ -19,6 +24,9 @@ pub enum ProposeError {
     /// The command is in conflict with the current intent.
     #[error(transparent)]
     Refused(#[from] IntentError),
+    /// The managers would not read the command.
+    #[error("the change has more than {} MiB, the limit for one change of the cluster", MAX_REQUEST >> 20)]
+    TooLarge,
     /// No manager answered.
     #[error("no manager can be reached: {addr}: {cause}")]
     Unreachable {
@@ -77,6 +85,7 @@ impl From<ProposeError> for ApiError {
         let text = error.to_string();
         match error {
             ProposeError::Refused(error) => error.into(),
+            ProposeError::TooLarge => Self::new(ErrorCode::Invalid, text).hint(SEND_LESS_HINT),
             ProposeError::Unreachable { addr, .. } => Self::new(ErrorCode::Unavailable, text).hint(format!(
                 "check that overlayd runs on the manager and that TCP port {} is open to this node; meanwhile, \
                  existing endpoints keep working, and nothing new can be created",

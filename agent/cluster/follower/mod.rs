@@ -41,7 +41,7 @@ pub(crate) mod testing;
 pub(crate) mod watch_stream;
 
 pub use confirmation::{OTHER_HISTORY, add_applied_answer, check_confirmation};
-pub use error::ProposeError;
+pub use error::{ProposeError, SEND_LESS_HINT};
 pub use home::Home;
 pub use intent_log::{IntentLog, Majority, ManagerLink};
 pub use join::{JoinError, NewMembership, join};

@@ -37,7 +37,7 @@ use super::watch_stream::StreamReader;
 use crate::identity::Credentials;
 use crate::peers::client::{self, ClientError};
 use crate::peers::table::{PROPOSE, READ, WATCH};
-use crate::peers::wire::KEEPALIVE_TIMEOUT;
+use crate::peers::wire::{KEEPALIVE_TIMEOUT, MAX_REQUEST};
 use crate::peers::{Exclusion, RaftGroupStatus, Route};
 use crate::store::Store;
 
@@ -216,6 +216,9 @@ impl Shared {
     async fn propose_as_it_is(&self, command: Command) -> Result<Reply, ProposeError> {
         // The managers check this too, but an older one would not understand the command.
         self.intent.borrow().check_level(command.level())?;
+        if serde_json::to_vec(&command).is_ok_and(|body| body.len() > MAX_REQUEST) {
+            return Err(ProposeError::TooLarge);
+        }
         let outcome = self.ask(PROPOSE, &command).await?;
         let response = outcome?;
         // The command took effect, whether or not the replica catches up in time.

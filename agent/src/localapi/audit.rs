@@ -16,6 +16,7 @@ use overlay_api::http::{RouteInfo, check_values};
 use overlay_api::routes::RESTORE_CLUSTER;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::config::SizeLimit;
+use overlayd_cluster::follower::SEND_LESS_HINT;
 use serde_json::Value;
 use tokio::net::UnixListener;
 use tracing::{debug, info};
@@ -162,10 +163,7 @@ async fn read(body: Body, limit: SizeLimit) -> Result<Bytes, ApiError> {
     let invalid = |cause: String| {
         ApiError::new(ErrorCode::Invalid, format!("the request's body cannot be read: {cause}"))
     };
-    let check = |bytes| {
-        let hint = "send less at once, such as fewer or shorter labels";
-        limit.check(bytes).map_err(|error| invalid(error.to_string()).hint(hint))
-    };
+    let check = |bytes| limit.check(bytes).map_err(|error| invalid(error.to_string()).hint(SEND_LESS_HINT));
     check(body.size_hint().lower())?;
     let (mut chunks, mut content) = (body.into_data_stream(), Vec::new());
     while let Some(chunk) = chunks.next().await {
