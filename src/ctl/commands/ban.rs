@@ -10,7 +10,6 @@ use overlay_api::model::{Ban, BanTarget, Name, Seconds};
 use overlay_api::{BanAdd, BanChange, BanImport, BanRemove, routes};
 use overlay_core::config::SizeLimit;
 
-use super::for_each;
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
@@ -149,16 +148,22 @@ fn rm(client: &Client, args: &RmArgs, out: &mut dyn Write, progress: &mut dyn Wr
         change.bans.dedup_by(|next, former| next.target == former.target);
         report(&change, StatusFormat::Text, out, progress)
     };
-    // One request ends all or none. If it is refused, each target gets an outcome of its own.
-    if let [first, more @ ..] = &args.targets[..]
-        && !more.is_empty()
-    {
+    // One request ends all or none. If it is refused, its halves are tried, until each refused target has an error of its own.
+    let (mut batches, mut failed) = (vec![&args.targets[..]], Vec::new());
+    while let Some(batch @ [first, more @ ..]) = batches.pop() {
         match remove(first, more) {
-            Err(Error::Api(_)) => {}
-            outcome => return outcome,
+            Ok(()) => {}
+            Err(Error::Api(_)) if !more.is_empty() => {
+                batches.extend(batch.chunks(batch.len().div_ceil(2)).rev());
+            }
+            Err(error @ Error::Api(_)) => failed.push(error),
+            Err(error) => {
+                failed.push(error);
+                break;
+            }
         }
     }
-    for_each(&args.targets, |target| remove(target, &[])).1
+    if failed.is_empty() { Ok(()) } else { Err(Error::Several(failed)) }
 }
 
 fn report(

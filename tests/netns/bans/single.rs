@@ -65,7 +65,10 @@ fn is_dropped_everywhere(lab: &Lab) -> Result<()> {
     ensure!(bans(n2)?.len() == 4);
     n1.ctl(&["ban", "add", "203.0.113.0/28"])?;
     ensure!(n1.ctl(&["ban", "ls", "-q", "-f", "address=203.0.113.7"])?.trim() == "203.0.113.0/28");
-    n1.ctl(&["ban", "rm", &format!("{v4},{v6}")])?;
+    let many = Vec::from_iter((0..19_000).map(|n| format!("100.64.{}.{}", n / 250, n % 250)));
+    let add_many = Vec::from_iter(["ban", "add"].into_iter().chain(many.iter().map(String::as_str)));
+    expect_error(n1, &add_many, &["1 MiB, the limit", "ban import"])?;
+    expect_error(n1, &["ban", "rm", &format!("{v4},203.0.113.99,{v6}")], &["no ban of \"203.0.113.99\""])?;
     site.wait_for(&nodes, &[WEB, API], true)
 }
 
