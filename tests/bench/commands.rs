@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::AsRawFd as _;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,9 +10,9 @@ use anyhow::Result;
 use nix::sys::socket::{Shutdown, shutdown};
 use overlay_harness::{Lab, Node, Topology};
 
-use crate::Effort;
 use crate::attaching::{SETTLE_TIME, allow_most_files, cpu_seconds};
 use crate::report::{median, progress};
+use crate::{Effort, dashboard};
 
 /// The numbers of backends and of bans.
 const SIZES: [(usize, u32); 2] = [(40, 2_000), (400, 19_800)];
@@ -81,7 +80,7 @@ pub(crate) fn print(effort: &Effort, selection: &str) -> Result<()> {
 }
 
 fn measure(effort: &Effort, selection: &str, (backends, bans): (usize, u32)) -> Result<Vec<Row>> {
-    let lab = Lab::new(Topology::of(2).without_capture().config("dashboard_listen = '127.0.0.1:7948'"))?;
+    let lab = Lab::new(Topology::of(2).without_capture().config(dashboard::CONFIG))?;
     let nodes @ [node, _] = lab.nodes();
     progress(&format!("making {backends} backends and {bans} bans"));
     lab.form_cluster()?;
@@ -161,8 +160,7 @@ fn cost(nodes: [&Node; 2], line: &str, at_rest: [f64; 2]) -> Result<[f64; 2]> {
 
 fn run(node: &Node, line: &str) -> Result<()> {
     if let Some(path) = line.strip_prefix("GET ") {
-        let url = format!("http://127.0.0.1:7948{path}");
-        return node.netns().output(Command::new("curl").args(["-sSf", "--noproxy", "*", &url])).map(drop);
+        return dashboard::get(node, path).map(drop);
     }
     node.ctl_output(&Vec::from_iter(line.split(' '))).and_then(|output| {
         // The findings of `doctor` are no failure of the command.

@@ -4,7 +4,6 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -20,7 +19,7 @@ use overlayd_cluster::hollow::{Fleet, FleetConfig};
 
 use crate::agent::{cpu_time, resident_megabytes};
 use crate::report::progress;
-use crate::{Effort, beside};
+use crate::{Effort, beside, dashboard};
 
 const MEMBERS: usize = 1000;
 const AGENTS: u8 = 5;
@@ -105,7 +104,7 @@ fn worker(lab: &Lab) -> &Node {
 fn cluster(agents: u8, programs: Option<&Path>) -> Result<Lab> {
     progress("forming the cluster");
     let topology = Topology::of(agents).default_flow_table().without_capture();
-    let lab = Lab::new(topology.config("dashboard_listen = '127.0.0.1:7948'"))?;
+    let lab = Lab::new(topology.config(dashboard::CONFIG))?;
     if let Some(folder) = programs {
         lab.all_nodes().iter().for_each(|node| node.install(folder.join("overlayd")));
     }
@@ -314,17 +313,9 @@ fn print_commands(node: &Node) -> Result<()> {
         let start = Instant::now();
         command().inspect(|_| row(&format!("{title}, s"), start.elapsed().as_secs_f64(), "≤ 10"))
     };
-    let get = |path: &str| {
-        node.netns().output(Command::new("curl").args([
-            "-sSf",
-            "--noproxy",
-            "*",
-            &format!("http://127.0.0.1:7948{path}"),
-        ]))
-    };
     timed("node ls", &|| node.ctl(&["node", "ls"]))?;
-    timed("a scrape", &|| get("/metrics"))?;
-    timed("the page's data", &|| get("/overview.json"))?;
+    timed("a scrape", &|| dashboard::get(node, "/metrics"))?;
+    timed("the page's data", &|| dashboard::get(node, "/overview.json"))?;
     let json =
         timed("doctor", &|| Ok(String::from_utf8(node.ctl_output(&["doctor", "-o", "json"])?.stdout)?))?;
     let Diagnosis { findings, examined, .. } = serde_json::from_str(&json)?;

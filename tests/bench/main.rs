@@ -14,6 +14,7 @@ mod commands;
 mod compare;
 mod connections;
 mod crowd;
+mod dashboard;
 mod docker;
 mod endpoints;
 mod fleet;
