@@ -1,4 +1,4 @@
-//! Finds bans by their ids, and keeps the entries of the single ones. There may be many thousands, so a change costs only what differs.
+//! Finds bans by their ids, and keeps the entries of the single ones. There may be many thousands, so only those that change are compiled.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
