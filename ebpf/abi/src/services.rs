@@ -581,15 +581,6 @@ impl FlowKey {
         Self { source, destination, source_port, destination_port, vni, protocol, scope, padding: [0; 2] }
     }
 
-    /// Compares two keys without a branch.
-    #[inline(always)]
-    pub const fn equals_by_words(&self, other: &Self) -> bool {
-        macro_rules! difference {
-            ($($n:literal)*) => { 0 $(| self.word($n) ^ other.word($n))* };
-        }
-        difference!(0 1 2 3 4 5 6 7 8 9 10) == 0
-    }
-
     /// One of the key's 11 words, or 0 after them.
     #[inline(always)]
     pub const fn word(&self, n: usize) -> u32 {

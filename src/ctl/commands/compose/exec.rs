@@ -18,6 +18,15 @@ pub(super) struct ExecArgs {
     /// Which of the running containers to use, in the order of "compose ps"
     #[arg(long, value_name = "NUMBER", default_value = "1")]
     index: NonZeroUsize,
+    #[command(flatten)]
+    process: ProcessArgs,
+    /// Service of the Compose file, and the command with its arguments
+    #[arg(value_names = ["NAME", "COMMAND"], num_args = 2.., required = true, trailing_var_arg = true)]
+    words: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ProcessArgs {
     /// Give the command no terminal
     #[arg(short = 'T', long, visible_alias = "no-TTY")]
     no_tty: bool,
@@ -36,9 +45,22 @@ pub(super) struct ExecArgs {
     /// Run the command in this directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// Service of the Compose file, and the command with its arguments
-    #[arg(value_names = ["NAME", "COMMAND"], num_args = 2.., required = true, trailing_var_arg = true)]
-    words: Vec<String>,
+}
+
+impl ProcessArgs {
+    pub(super) fn has_terminal(&self) -> bool {
+        !self.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal()
+    }
+
+    /// The options that `docker exec` and `docker compose run` have alike.
+    pub(super) fn options(&self) -> impl Iterator<Item = String> {
+        flags([("env", &self.env), ("user", self.user.as_slice()), ("workdir", self.workdir.as_slice())])
+    }
+}
+
+/// Returns `--KEY=VALUE` for each value.
+pub(super) fn flags<const N: usize>(options: [(&str, &[String]); N]) -> impl Iterator<Item = String> {
+    options.into_iter().flat_map(|(key, values)| values.iter().map(move |it| format!("--{key}={it}")))
 }
 
 pub(super) fn run(invocation: Invocation<'_>, args: &ExecArgs) -> Result<(), Error> {
@@ -56,11 +78,7 @@ pub(super) fn run(invocation: Invocation<'_>, args: &ExecArgs) -> Result<(), Err
         failure(cause, "`overlayctl compose ps` lists them")
     })?;
     let mut command = host.docker(&["exec", "--interactive"])?;
-    command
-        .args((!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal()).then_some("--tty"));
-    command.args(args.env.iter().map(|variable| format!("--env={variable}")));
-    command.args(args.user.iter().map(|user| format!("--user={user}")));
-    command.args(args.workdir.iter().map(|folder| format!("--workdir={folder}")));
+    command.args(args.process.has_terminal().then_some("--tty")).args(args.process.options());
     let status =
         command.arg(&container.id).args(words.strip_prefix(&["--".to_owned()]).unwrap_or(words)).status();
     exit_as(host, status.map_err(|error| host.error("run docker on this machine", &error.to_string()))?)

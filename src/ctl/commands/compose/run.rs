@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path;
 use std::process::{Child, ExitStatus};
@@ -21,7 +21,7 @@ use signal_hook::iterator::Signals;
 use tempfile::TempPath;
 
 use super::Invocation;
-use super::exec::exit_as;
+use super::exec::{ProcessArgs, exit_as, flags};
 use super::hosts::{DOCKER, Host};
 use super::source::Source;
 use super::up::{Deployer, Deployment};
@@ -58,27 +58,11 @@ pub(super) struct RunArgs {
     /// Build images also if this machine has them
     #[arg(long)]
     build: bool,
-    /// Give the command no terminal
-    #[arg(short = 'T', long, visible_alias = "no-TTY")]
-    no_tty: bool,
-    /// Has no effect, since the command always gets the standard input
-    #[arg(short, long, hide = true)]
-    interactive: bool,
-    /// Has no effect, since the command gets a terminal if this one has one
-    #[arg(short, long, hide = true)]
-    tty: bool,
-    /// Set a variable; may be repeated
-    #[arg(short, long, value_name = "KEY=VALUE")]
-    env: Vec<String>,
+    #[command(flatten)]
+    process: ProcessArgs,
     /// Set a label; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     label: Vec<String>,
-    /// Run the command as this user
-    #[arg(short, long)]
-    user: Option<String>,
-    /// Run the command in this directory
-    #[arg(short, long, value_name = "DIR")]
-    workdir: Option<String>,
     /// Run this program in place of the image's entrypoint
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
@@ -185,29 +169,18 @@ pub(super) fn run(invocation: Invocation<'_>, args: &RunArgs) -> Result<(), Erro
 
 impl RunArgs {
     fn for_compose(&self, mounts: &[String]) -> Vec<String> {
-        let has_terminal = !self.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal();
-        let flags = [("--rm", self.rm), ("--detach", self.detach), ("-T", !has_terminal)];
-        let options = [
+        let switches = [("--rm", self.rm), ("--detach", self.detach), ("-T", !self.process.has_terminal())];
+        let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
+        let options = flags([
             ("name", self.name.as_slice()),
-            ("user", self.user.as_slice()),
-            ("workdir", self.workdir.as_slice()),
             ("entrypoint", self.entrypoint.as_slice()),
-            ("env", &self.env),
             ("label", &self.label),
             ("cap-add", &self.cap_add),
             ("cap-drop", &self.cap_drop),
             ("publish", &self.publish),
             ("volume", mounts),
-        ];
-        let options = options
-            .into_iter()
-            .flat_map(|(key, values)| values.iter().map(move |it| format!("--{key}={it}")));
-        flags
-            .into_iter()
-            .filter(|(_, is_set)| *is_set)
-            .map(|(flag, _)| flag.to_owned())
-            .chain(options)
-            .collect()
+        ]);
+        switches.chain(self.process.options()).chain(options).collect()
     }
 }
 
