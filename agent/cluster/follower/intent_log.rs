@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use overlay_api::model::ServiceId;
 use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -32,6 +33,11 @@ pub trait IntentLog: Send + Sync {
     /// What [`IntentLog::watch`] shows in addition to the managers' intent.
     fn leftovers(&self) -> Arc<Leftovers> {
         Arc::default()
+    }
+
+    /// Drops from the leftovers the services that a user has removed in the new epoch.
+    fn give_up(&self, _removed: Vec<ServiceId>) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// A manager that lacks changes of this node's replica, unless the node follows another one.

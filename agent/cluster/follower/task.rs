@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
+use overlay_api::model::ServiceId;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Command, Descent, Intent, Leftovers, Reply, Revision};
@@ -112,7 +113,7 @@ impl Follower {
                 ApiError::new(ErrorCode::Internal, NO_MANAGER).hint("let this node join the cluster again")
             );
         };
-        let leftovers = leftovers::update(&store, own.node, &intent, &intent)?;
+        let leftovers = leftovers::update(&store, own.node, &intent, &intent, &[])?;
         let shared = Arc::new(Shared {
             own,
             forks: Forks::load(store.clone(), Arc::clone(&credentials))?,
@@ -172,6 +173,10 @@ impl IntentLog for Follower {
 
     fn leftovers(&self) -> Arc<Leftovers> {
         Arc::clone(&self.shared.leftovers.borrow())
+    }
+
+    fn give_up(&self, removed: Vec<ServiceId>) -> BoxFuture<'_, ()> {
+        Box::pin(self.shared.update_leftovers(removed))
     }
 
     fn fork(&self) -> Option<SocketAddr> {
@@ -416,7 +421,7 @@ impl Shared {
         let order = Revision::of(&intent).cmp(&Revision::of(&own));
         let was_from_disk = order.is_ge() && self.is_from_disk.swap(false, Ordering::Relaxed);
         if order.is_gt() || was_from_disk && intent != own {
-            let leftovers = self.next_leftovers(&own, &intent).await;
+            let leftovers = self.next_leftovers(&own, &intent, Vec::new()).await;
             let replica = Arc::clone(&self.replica);
             let new = Arc::clone(&intent);
             let write = move || replica.lock().write(new);
@@ -444,16 +449,21 @@ impl Shared {
     }
 
     /// What this node keeps when the managers' intent changes from `before` to `after`.
-    async fn next_leftovers(&self, before: &Arc<Intent>, after: &Arc<Intent>) -> Arc<Leftovers> {
+    async fn next_leftovers(
+        &self,
+        before: &Arc<Intent>,
+        after: &Arc<Intent>,
+        removed: Vec<ServiceId>,
+    ) -> Arc<Leftovers> {
         let known = Arc::clone(&self.leftovers.borrow());
         if known.is_empty() && !leftovers::is_new_epoch(before, after) {
             return known;
         }
-        let store = self.store.clone();
-        let me = self.own.node;
-        let before = Arc::clone(before);
-        let after = Arc::clone(after);
-        let next = tokio::task::spawn_blocking(move || leftovers::update(&store, me, &before, &after)).await;
+        let (store, me) = (self.store.clone(), self.own.node);
+        let (before, after) = (Arc::clone(before), Arc::clone(after));
+        let next =
+            tokio::task::spawn_blocking(move || leftovers::update(&store, me, &before, &after, &removed))
+                .await;
         next.ok().and_then(Result::ok).map_or(known, Arc::new)
     }
 
@@ -461,11 +471,15 @@ impl Shared {
     async fn prune_leftovers(&self) {
         while self.leftovers.subscribe().wait_for(|leftovers| !leftovers.is_empty()).await.is_ok() {
             sleep(PRUNE_INTERVAL).await;
-            let replicated = self.replicated.lock().await;
-            let leftovers = self.next_leftovers(&replicated, &replicated).await;
-            if leftovers != *self.leftovers.borrow() {
-                self.publish(&replicated, leftovers);
-            }
+            self.update_leftovers(Vec::new()).await;
+        }
+    }
+
+    async fn update_leftovers(&self, removed: Vec<ServiceId>) {
+        let replicated = self.replicated.lock().await;
+        let leftovers = self.next_leftovers(&replicated, &replicated, removed).await;
+        if leftovers != *self.leftovers.borrow() {
+            self.publish(&replicated, leftovers);
         }
     }
 

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use overlay_api::model::{EndpointId, Name, NetworkId, NodeId, Protocol, Selector};
+use overlay_api::model::{EndpointId, Name, NetworkId, NodeId, Protocol, Selector, ServiceId};
 use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::{Intent, IntentError, Mark, Position, Reply, Revision};
 use overlay_core::cluster::model::Node;
@@ -232,6 +232,9 @@ pub(crate) struct RecallRequest {
     pub(crate) manager: SocketAddr,
     /// The epoch of its intent.
     pub(crate) epoch: u64,
+    /// The services that users have removed since the recovery.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed: Vec<ServiceId>,
 }
 
 /// Asks a node to examine itself.

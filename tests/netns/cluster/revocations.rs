@@ -107,3 +107,50 @@ fn restrictions_that_only_a_late_node_has_hold_again() {
         })
     });
 }
+
+#[test]
+fn what_is_removed_after_a_recovery_does_not_return_with_a_late_node() {
+    Lab::run(Topology::of(3), |lab| {
+        let nodes @ [manager, first, second] = lab.nodes();
+        lab.form_cluster()?;
+        create_network(manager, "blue", &[], &nodes)?;
+        run(manager, "service create web --network blue --publish 8080:80")?;
+        run(manager, "service create api --network blue --publish 8081:80")?;
+        eventually("the node has the service", TIMEOUT, || run(second, "service inspect api"))?;
+        let _backend = lab.attach(second, "blue", "backend", &["--service", "api"])?;
+        let backup = lab.folder().join("backup.json").display().to_string();
+        run(manager, &format!("cluster backup {backup}"))?;
+        run(manager, "service update web --allow-from 192.0.2.7")?;
+        run(manager, "ban add 203.0.113.66")?;
+        create_network(manager, "last", &["--allow-overlap"], &nodes)?;
+        let restrictions = || {
+            let is_private = run(manager, "service inspect web")?.contains("192.0.2.7");
+            anyhow::Ok([is_private, run(manager, "ban ls")?.contains("203.0.113.66")])
+        };
+        let wait_for_missing = |count| {
+            eventually("the manager has called the node", 4 * TIMEOUT, || {
+                let unrecovered = manager.status()?.unrecovered;
+                ensure!(unrecovered.len() == count, "{unrecovered:?}");
+                Ok(())
+            })
+        };
+
+        first.stop()?;
+        second.stop()?;
+        lose_state_and_restore(manager, &backup)?;
+        first.start()?;
+        wait_for_missing(1)?;
+        ensure!(restrictions()? == [true, true]);
+        for line in ["service update web --allow-from any", "ban rm 203.0.113.66", "service rm api"] {
+            run(manager, line)?;
+        }
+        second.start()?;
+        wait_for_missing(0)?;
+        ensure!(restrictions()? == [false, false]);
+        for node in [manager, second] {
+            let services = run(node, "service ls")?;
+            ensure!(!services.contains("8081"), "on {}: {services}", node.name());
+        }
+        Ok(())
+    });
+}

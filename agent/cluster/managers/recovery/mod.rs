@@ -166,7 +166,7 @@ fn sign_own(authority: &Authority, me: NodeId, intent: &Intent) -> Result<(Ident
 /// Replaces the log and the replica of a member, and its certificate if it has a new one.
 fn start_epoch(store: &Store, me: NodeId, state: State, identity: Option<&Identity>) -> Result<(), ApiError> {
     let intent = state.intent.clone();
-    leftovers::update(store, me, &stored_intent(store)?, &intent)?;
+    leftovers::update(store, me, &stored_intent(store)?, &intent, &[])?;
     create_log(&Journal::open(store.dir())?, me, state)?;
     Ok(store.write(|batch| {
         identity.into_iter().try_for_each(|identity| batch.put(Key::Identity, identity))?;

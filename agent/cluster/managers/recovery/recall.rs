@@ -1,13 +1,13 @@
 //! Calls the nodes after a recovery, or after this manager has changed its address, until each one follows. From a node that
 //! did not answer the inquiry, it recovers what that node has kept for its endpoints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use overlay_api::model::NodeId;
+use overlay_api::model::{NodeId, ServiceId};
 use overlay_core::backoff::Backoff;
 use overlay_core::cluster::intent::{Command, Intent, Leftovers, LostRestrictions, Restrictions, Revision};
 use overlay_core::cluster::model::Node;
@@ -42,9 +42,12 @@ pub struct Recall {
     since: u64,
     #[serde(default, skip_serializing_if = "LostRestrictions::is_empty")]
     lost: LostRestrictions,
-    /// The restrictions with which the recovery has ended. What differs from them is a user's later word.
+    /// The restrictions that were recovered. What differs from them is a user's later word.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovered: Option<Restrictions>,
+    /// The services that were recovered. If the intent lacks one, a user has removed it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    services: BTreeSet<ServiceId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +59,9 @@ struct Called {
 
 impl Recall {
     pub(super) fn of_members(me: NodeId, intent: &Intent, newest: Revision) -> Self {
-        let recovered = Some(Restrictions::of(intent));
-        let mut recall = Self { newest, recovered, since: unix_seconds(), ..Self::default() };
+        let (recovered, services) =
+            (Some(Restrictions::of(intent)), intent.services.keys().copied().collect());
+        let mut recall = Self { newest, recovered, services, since: unix_seconds(), ..Self::default() };
         recall.add_members(me, intent);
         recall
     }
@@ -111,6 +115,22 @@ impl Recall {
             || !intent.removed.contains(&node.id) && unix_seconds().abs_diff(self.since) < STRANGER_TIMEOUT
     }
 
+    /// Whether the node has `kept` changes that the recovery has not seen.
+    fn is_late(&self, called: &Called, kept: &Leftovers) -> bool {
+        called.missing.is_some() && kept.revision > self.newest
+    }
+
+    /// Notes what `intent` has got back of what a node has `kept`, and what it has not.
+    fn note(&mut self, called: &Called, kept: Leftovers, intent: &Intent) {
+        let is_late = self.is_late(called, &kept);
+        let newer = kept.restrictions.newer_than(self.recovered.as_ref());
+        self.recovered.iter_mut().for_each(|recovered| recovered.regain(&newer, intent));
+        if is_late {
+            self.services.extend(intent.services.keys());
+            self.lost.add(&called.node.hostname, &newer, intent, unix_seconds());
+        }
+    }
+
     /// Reads the list. Blocks.
     ///
     /// # Errors
@@ -155,23 +175,20 @@ impl RecallTask {
         let mut pause = RETRY.min;
         while !recall.nodes.is_empty() {
             let intent = Arc::clone(&self.log.watch().borrow());
-            let before = recall.nodes.len();
+            let before = recall.clone();
             let open =
-                recall.nodes.values().filter(|it| intent.is_manager(me) && recall.is_open(it, &intent));
-            let calls: Vec<_> = open.map(|called| self.call(called.clone(), &intent, &recall)).collect();
-            let outcomes: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CONCURRENT).collect().await;
+                before.nodes.values().filter(|it| intent.is_manager(me) && before.is_open(it, &intent));
+            let calls: Vec<_> = open.map(|called| self.call(called, &intent, &before)).collect();
+            let mut outcomes = stream::iter(calls).buffer_unordered(MAX_CONCURRENT);
             recall.nodes.clear();
-            let intent = Arc::clone(&self.log.watch().borrow());
-            for (called, lost) in outcomes {
-                match lost {
-                    Some(lost) => {
-                        let lost = lost.newer_than(recall.recovered.as_ref());
-                        recall.lost.add(&called.node.hostname, &lost, &intent, unix_seconds());
-                    }
-                    None => drop(recall.nodes.insert(called.node.id, called)),
+            while let Some((called, kept)) = outcomes.next().await {
+                let intent = Arc::clone(&self.log.watch().borrow());
+                match kept {
+                    Some(kept) => recall.note(called, kept, &intent),
+                    None => drop(recall.nodes.insert(called.node.id, called.clone())),
                 }
             }
-            if recall.nodes.len() != before
+            if recall.nodes.len() != before.nodes.len()
                 && let Err(error) = recall.save(&self.store)
             {
                 warn!(%error, "cannot store which nodes follow this manager");
@@ -181,16 +198,22 @@ impl RecallTask {
         }
     }
 
-    /// Returns the newer restrictions that the node has given up, unless it must be called again.
-    async fn call(&self, called: Called, intent: &Intent, recall: &Recall) -> (Called, Option<Restrictions>) {
+    /// Returns what the node has kept, unless it must be called again.
+    async fn call<'a>(
+        &self,
+        called: &'a Called,
+        intent: &Intent,
+        recall: &Recall,
+    ) -> (&'a Called, Option<Leftovers>) {
         let outcome = async {
             let node = match intent.nodes.get(&called.node.id) {
                 Some(node) => node.clone(),
                 None => self.admit(&called.node).await?,
             };
-            let leftovers = self.tell(&node, Revision::of(intent).epoch).await?;
-            let is_late = called.missing.is_some() && leftovers.revision > recall.newest;
-            if is_late {
+            let present = Arc::clone(&self.log.watch().borrow());
+            let removed = recall.services.iter().filter(|id| !present.services.contains_key(id)).copied();
+            let leftovers = self.tell(&node, Revision::of(intent).epoch, removed.collect()).await?;
+            if recall.is_late(called, &leftovers) {
                 self.recover(&node, leftovers.doubt(&node).into_iter().chain(leftovers.commands())).await?;
             }
             // The recovery itself takes no policy or ban from a single witness, even if that is the newest one.
@@ -198,14 +221,15 @@ impl RecallTask {
                 && leftovers.revision >= recall.newest
             {
                 let present = Arc::clone(&self.log.watch().borrow());
-                self.recover(&node, former.commands(&present, recovered, unix_seconds())).await?;
+                let newer = leftovers.restrictions.clone().newer_than(Some(recovered));
+                self.recover(&node, former.commands(&present, recovered, &newer, unix_seconds())).await?;
             }
-            anyhow::Ok(if is_late { leftovers.restrictions } else { Restrictions::default() })
+            anyhow::Ok(leftovers)
         };
-        let lost = outcome.await.inspect_err(|error| {
+        let kept = outcome.await.inspect_err(|error| {
             debug!(node = called.node.hostname, error = format!("{error:#}"), "the node does not follow yet");
         });
-        (called, lost.ok())
+        (called, kept.ok())
     }
 
     /// Makes a node a worker again, once it has proved by its certificate that it had joined.
@@ -222,12 +246,18 @@ impl RecallTask {
         Ok(node)
     }
 
-    /// Tells a node where this manager is. Returns its leftovers once it follows.
-    pub(super) async fn tell(&self, node: &Node, epoch: u64) -> anyhow::Result<Leftovers> {
+    /// Tells a node where this manager is, and which services were `removed`. Returns its leftovers once it follows.
+    pub(super) async fn tell(
+        &self,
+        node: &Node,
+        epoch: u64,
+        removed: Vec<ServiceId>,
+    ) -> anyhow::Result<Leftovers> {
         let tls = self.credentials.client_config_excusing(node.id)?;
         let mut connection = Connection::open(node.api_addr(), &tls, server_name()).await?;
         anyhow::ensure!(connection.node() == Some(node.id), "another node answers there");
-        let leftovers = connection.post(RECALL, &RecallRequest { manager: self.addr, epoch }).await?;
+        let leftovers =
+            connection.post(RECALL, &RecallRequest { manager: self.addr, epoch, removed }).await?;
         leftovers.ok_or_else(|| anyhow::anyhow!("it has not the new intent yet"))
     }
 

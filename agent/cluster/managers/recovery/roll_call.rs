@@ -47,7 +47,7 @@ impl RecallTask {
         // Only a recovery calls nodes into another epoch: this manager may be a test of a backup.
         let is_same_history = matches!(descent, Descent::Continues | Descent::Unproven);
         if is_same_history && !answer.has_managers {
-            self.tell(intent.nodes.get(&id)?, replica.revision.epoch).await.ok()?;
+            self.tell(intent.nodes.get(&id)?, replica.revision.epoch, Vec::new()).await.ok()?;
         }
         Some(())
     }

@@ -50,7 +50,7 @@ async fn replica(Context { log, role }: Context, (): (), _: Asker) -> Result<Rep
 
 async fn recall(
     Context { log, role }: Context,
-    RecallRequest { manager, epoch }: RecallRequest,
+    RecallRequest { manager, epoch, removed }: RecallRequest,
     asker: Asker,
 ) -> Result<Option<Leftovers>, AnswerError> {
     let caller = asker.id().unwrap_or_default();
@@ -71,6 +71,9 @@ async fn recall(
             log.recall(manager);
         }
     }
-    let follows = matches!(timeout(TIMEOUT, intents.wait_for(follows)).await, Ok(Ok(_)));
-    Ok(follows.then(|| Leftovers::clone(&log.leftovers())))
+    if !matches!(timeout(TIMEOUT, intents.wait_for(follows)).await, Ok(Ok(_))) {
+        return Ok(None);
+    }
+    log.give_up(removed).await;
+    Ok(Some(Leftovers::clone(&log.leftovers())))
 }

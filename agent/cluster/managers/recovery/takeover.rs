@@ -80,7 +80,7 @@ impl Succession {
     /// # Errors
     /// The store cannot be read or written.
     pub fn store(&self, store: &Store) -> Result<(), StoreError> {
-        leftovers::update(store, self.identity.node, &stored_intent(store)?, &self.intent)?;
+        leftovers::update(store, self.identity.node, &stored_intent(store)?, &self.intent, &[])?;
         store.write(|batch| {
             batch.put(Key::Identity, &self.identity)?;
             batch.put(Key::FormerIdentity, &self.identity)?;

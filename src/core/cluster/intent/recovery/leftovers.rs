@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Endpoint, Labels, Name, NetworkId, NodeId, Vni};
+use overlay_api::model::{Endpoint, Labels, Name, NetworkId, NodeId, ServiceId, Vni};
 use serde::{Deserialize, Serialize};
 
 use super::Restrictions;
@@ -60,6 +60,11 @@ impl Leftovers {
             && self.grants.is_empty()
             && self.labels.is_empty()
             && self.restrictions.is_empty()
+    }
+
+    /// Drops the services that a user has removed in the new epoch.
+    pub fn give_up(&mut self, removed: &[ServiceId]) {
+        self.services.retain(|service| !removed.contains(&service.id));
     }
 
     /// Drops for good what the managers' `intent` has, and what the `endpoints` of the node `me` do not need.

@@ -8,7 +8,7 @@ use overlay_api::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::restrictions::{Restrictions, name_of_clients, name_of_constraints, name_of_policy};
+use super::restrictions::{NAME_OF_BANS, Restrictions, name_of_clients, name_of_constraints, name_of_policy};
 use crate::cluster::intent::{BanCommand, Batch, Command, Intent, ServiceChange, UpdateNetwork, ban_key};
 use crate::cluster::model::Service;
 
@@ -34,9 +34,15 @@ impl FormerRestrictions {
         }
     }
 
-    /// The commands that narrow `intent` to these restrictions. Except for bans, they leave alone what users have changed since it had
-    /// the `recovered` restrictions. `now` is in seconds since the Unix epoch.
-    pub fn commands(&self, intent: &Intent, recovered: &Restrictions, now: u64) -> Vec<Command> {
+    /// The commands that narrow `intent` to these restrictions. They leave alone what users have changed since it had the
+    /// `recovered` restrictions, except for bans, if those are among the `newer` ones. `now` is in seconds since the Unix epoch.
+    pub fn commands(
+        &self,
+        intent: &Intent,
+        recovered: &Restrictions,
+        newer: &Restrictions,
+        now: u64,
+    ) -> Vec<Command> {
         let present = Restrictions::of(intent);
         let is_untouched = |name: String| present.agrees_with(recovered, &name);
         let further_constraints =
@@ -79,7 +85,7 @@ impl FormerRestrictions {
         let is_missing = |ban: &&Ban| end(ban) > intent.bans.get(&ban_key(ban)).map_or(now, end);
         let add =
             Vec::from_iter(self.bans.iter().filter(|ban| ban.prefix().is_some()).filter(is_missing).cloned());
-        if !add.is_empty() {
+        if !add.is_empty() && newer.has(NAME_OF_BANS) {
             commands.push(Command::Ban(BanCommand { add, now, ..BanCommand::default() }));
         }
         commands

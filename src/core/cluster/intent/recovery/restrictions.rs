@@ -14,6 +14,8 @@ use crate::cluster::model::Service;
 /// For this long, a loss is named unless a user changes the thing.
 const REPORT_TIME: Duration = Duration::from_hours(24);
 
+pub(super) const NAME_OF_BANS: &str = "the bans";
+
 /// A hash of each restriction of an intent, by its name for users.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restrictions(BTreeMap<String, u64>);
@@ -40,7 +42,7 @@ impl Restrictions {
         let constraints = intent.all_constraints().map(|(of, it)| (name_of_constraints(&of), hash(it)));
         let policies = intent.policies.values().map(|it| (name_of_policy(it), hash(it)));
         let bans = Vec::from_iter(intent.bans.values());
-        let bans = (!bans.is_empty()).then(|| ("the bans".to_owned(), hash(&bans)));
+        let bans = (!bans.is_empty()).then(|| (NAME_OF_BANS.to_owned(), hash(&bans)));
         Self(clients.chain(constraints).chain(policies).chain(bans).collect())
     }
 
@@ -50,6 +52,16 @@ impl Restrictions {
 
     pub(super) fn agrees_with(&self, other: &Self, name: &str) -> bool {
         self.0.get(name) == other.0.get(name)
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Takes over those of a `node` that `intent` has got back, so that it shows if a user sets them back again.
+    pub fn regain(&mut self, node: &Self, intent: &Intent) {
+        let present = std::cell::LazyCell::new(|| Self::of(intent));
+        self.0.extend(node.0.clone().into_iter().filter(|(name, _)| present.agrees_with(node, name)));
     }
 
     /// Returns those that the recovery has not ended with. If the managers lack another one, a user has changed it since.

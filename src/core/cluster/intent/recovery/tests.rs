@@ -1,10 +1,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{ClusterOptions, Endpoint, NetworkId, ServiceId, TunnelKey};
+use overlay_api::model::{Ban, BanTarget, ClusterOptions, Endpoint, NetworkId, ServiceId, TunnelKey};
 
 use super::*;
-use crate::cluster::intent::{Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State};
+use crate::cluster::intent::{
+    BanCommand, Block, Command, GrantBlock, NodeChange, ReleaseBlock, Reply, State,
+};
 use crate::cluster::model::Node;
 use crate::fixtures::{
     apply, attachment, cluster, create, create_service, encrypted, network, node, node_id, publish, service,
@@ -502,12 +504,53 @@ fn a_restriction_that_a_user_has_lifted_since_the_recovery_is_no_loss() {
 
 /// The intent after a node with the intent `late` has returned. It was `restored` at first, and is `present` by then.
 fn after_return(late: &Intent, restored: &Intent, present: &Intent) -> Intent {
+    after_call(late, &mut Restrictions::of(restored), present)
+}
+
+/// As [`after_return`], with the restrictions that were `recovered` so far.
+fn after_call(late: &Intent, recovered: &mut Restrictions, present: &Intent) -> Intent {
     let mut intent = present.clone();
-    let former = leftovers(late, present, &[]).former.unwrap_or_default();
-    for command in former.commands(present, &Restrictions::of(restored), NOW) {
+    let kept = leftovers(late, present, &[]);
+    let newer = kept.restrictions.newer_than(Some(recovered));
+    for command in kept.former.unwrap_or_default().commands(present, recovered, &newer, NOW) {
         apply(&mut intent, &command).unwrap();
     }
+    recovered.regain(&newer, &intent);
     intent
+}
+
+fn banning(clients: &str) -> Intent {
+    let mut intent = open_to(clients, &[]);
+    let add = vec![Ban::new(BanTarget::Prefix("203.0.113.66/32".parse().unwrap()), "root@host-2", NOW)];
+    apply(&mut intent, &Command::Ban(BanCommand { add, now: NOW, ..BanCommand::default() })).unwrap();
+    intent
+}
+
+#[test]
+fn a_second_late_node_does_not_bring_back_what_a_user_has_lifted_after_the_first() {
+    let (restored, late) = (open_to("any", &[]), banning("10.0.0.0/8"));
+    let mut recovered = Restrictions::of(&restored);
+    let narrowed = after_call(&late, &mut recovered, &restored);
+    assert_eq!((&narrowed.services, &narrowed.bans), (&late.services, &late.bans));
+    assert_eq!(after_call(&late, &mut recovered, &restored), restored);
+}
+
+#[test]
+fn a_late_node_does_not_bring_back_a_recovered_ban_that_a_user_has_lifted() {
+    let intent = after_return(&banning("10.0.0.0/8"), &banning("any"), &open_to("any", &[]));
+    assert_eq!(intent.services, open_to("10.0.0.0/8", &[]).services);
+    assert!(intent.bans.is_empty());
+}
+
+#[test]
+fn a_node_gives_up_a_service_that_a_user_has_removed_in_the_new_epoch() {
+    let later = later();
+    let mut kept = leftovers(&later, &backup(), &[endpoint_in_new(&later)]);
+    let has_service =
+        |kept: &Leftovers| kept.commands().iter().any(|it| matches!(it, Command::CreateService(_)));
+    assert!(has_service(&kept));
+    kept.give_up(&Vec::from_iter(later.services.keys().copied()));
+    assert!(!has_service(&kept));
 }
 
 #[test]
