@@ -288,6 +288,24 @@ fn a_storm_that_demands_little_is_below_the_floors() {
     );
 }
 
+#[test]
+fn a_service_without_a_backend_is_likely_to_get_one() {
+    let mut model = model_with_service();
+    for id in 10..14 {
+        model
+            .containers
+            .insert(ContainerId(id), Container { id: ContainerId(id), ..model.containers[&CLIENT] });
+    }
+    let backends_among_steps = |model: &Model| {
+        let mut generator = Generator::new(Dice::new(1));
+        let steps = (0..200).map(|_| serde_json::to_value(generator.next(model)).unwrap());
+        steps.filter(|step| step["container"]["attach"]["service"].is_string()).count()
+    };
+    let usual = backends_among_steps(&model);
+    model.containers.values_mut().for_each(|container| container.service = None);
+    assert!(backends_among_steps(&model) > 3 * usual.max(1));
+}
+
 fn history(seed: u64, steps: usize) -> History {
     let (mut dice, model) = (Dice::new(seed), model());
     let shape = Shape::draw(&mut dice);

@@ -37,6 +37,30 @@ pub(crate) enum ContainerStep {
     Drain(ContainerId, bool),
 }
 
+impl ContainerStep {
+    /// Whether the step gives a service a backend, or makes room for one.
+    pub(super) fn leads_to_backend(&self, model: &Model) -> bool {
+        match *self {
+            Self::Attach { host, network, service, .. } => {
+                service.is_some() && accepts(model.config(), host, network, service)
+            }
+            Self::Detach(_) => model.present().count() == MAX_CONTAINERS,
+            Self::Drain(..) => false,
+        }
+    }
+}
+
+/// Whether a host takes a new container.
+pub(super) fn accepts(
+    config: &Config,
+    host: Host,
+    network: NetworkName,
+    service: Option<ServiceName>,
+) -> bool {
+    let of_service = service.and_then(|name| config.services.get(&name)?.constraint);
+    config.admits(host, network) && config.meets(host, of_service) && config.is(host, Availability::Active)
+}
+
 impl Action for ContainerStep {
     fn draw(dice: &mut Dice, model: &Model) -> Option<Self> {
         let config = model.config();
@@ -90,12 +114,7 @@ impl Action for ContainerStep {
                     "endpoint attach --netns {netns} --network {network} --name {id} --label overlay.tag.tier={tier} {} --format json",
                     optional("--service", service)
                 );
-                let is_admitted = |config: &Config| {
-                    let of_service = service.and_then(|name| config.services.get(&name)?.constraint);
-                    config.admits(host, network)
-                        && config.meets(host, of_service)
-                        && config.is(host, Availability::Active)
-                };
+                let is_admitted = |config: &Config| accepts(config, host, network, service);
                 let Some(endpoint) = request_endpoint(cluster, host, is_admitted, &line)? else {
                     cluster.site.stop_container(id);
                     return Ok(());

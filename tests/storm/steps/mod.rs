@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use services::labelled_options;
 
 use crate::dice::Dice;
-use crate::model::Model;
+use crate::model::{Answer, Model};
 
 /// The steps of one feature.
 trait Action: Sized {
@@ -97,24 +97,25 @@ impl Generator {
         7 + self.dice.below(7)
     }
 
-    /// Returns a possible step. While the cluster has no service or few containers, the step is likely to make them.
+    /// Returns a possible step. While the cluster has no service, no backend or few containers, the step is likely to make them.
     pub(crate) fn next(&mut self, model: &Model) -> Step {
-        // A service counts only if its network admits some node. Otherwise all further steps would be containers that are refused.
+        // A service counts only if some node takes its backends. Otherwise all further steps would be containers that are refused.
         let config = model.config();
-        let has_service =
-            config.services.values().any(|it| model.members().any(|host| config.admits(host, it.network)));
-        let is_sparse = !has_service || model.present().count() < 4;
+        let has_service = config.services.iter().any(|(name, service)| {
+            model.members().any(|host| containers::accepts(config, host, service.network, Some(*name)))
+        });
+        let has_backend = model.present().any(|it| config.is_backend(it) == Answer::Yes);
+        let builds = |step: &Step| match step {
+            _ if !has_service => matches!(step, Step::Network(_) | Step::Service(_)),
+            Step::Container(step) => has_backend || step.leads_to_backend(model),
+            _ => has_backend && model.present().count() >= 4,
+        };
         loop {
             let draw = self.urn[self.dice.below(self.urn.len())];
             let Some(step) = draw(&mut self.dice, model).filter(|step| step.is_possible(model)) else {
                 continue;
             };
-            let builds = if has_service {
-                matches!(step, Step::Container(_))
-            } else {
-                matches!(step, Step::Network(_) | Step::Service(_))
-            };
-            if builds || !is_sparse || self.dice.one_in(8) {
+            if builds(&step) || self.dice.one_in(8) {
                 return step;
             }
         }
