@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use anyhow::{Context as _, Result, bail, ensure};
 use overlay_core::datapath::firewall::{Family, OwnRules, Place, Table, TunnelChange, iptables};
 
+use super::legacy::WRITES;
 use crate::process::host_program;
 
 /// Makes a program wait for others that change rules, for at most so many seconds.
@@ -90,6 +91,7 @@ impl Iptables {
     }
 
     fn restore(&self, script: &str) -> Result<()> {
+        WRITES.set(WRITES.get() + 1);
         let program = format!("{}-restore", self.program);
         let output = host_program::run(&program, &[WAIT[0], WAIT[1], "--noflush"], script);
         let output = output.with_context(|| program.clone())?;

@@ -1,6 +1,7 @@
 //! Finds out whether the tables of iptables-legacy have changed (linux/netfilter_ipv4/ip_tables.h). The kernel keeps no version of
 //! them, so their bytes are compared.
 
+use std::cell::Cell;
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::fd::AsRawFd as _;
@@ -22,6 +23,11 @@ const NAME: usize = 32;
 /// The length of `struct ipt_get_entries`: the name and the length of the rules. These follow.
 const ENTRIES: usize = 40;
 
+thread_local! {
+    /// How often this thread has changed a table. A reload may put back the very bytes that the thread had found.
+    pub(super) static WRITES: Cell<u64> = const { Cell::new(0) };
+}
+
 /// The tables that exist. To ask for another one would make the kernel create it.
 pub(super) fn tables(family: Family) -> Vec<&'static str> {
     existing(family, &TABLES)
@@ -37,6 +43,7 @@ pub(super) fn existing(family: Family, wanted: &[&'static str]) -> Vec<&'static 
 /// A number that changes with the rules and policies.
 pub(super) fn fingerprint() -> u64 {
     let mut hasher = DefaultHasher::new();
+    hasher.write_u64(WRITES.get());
     for family in [Family::V4, Family::V6] {
         for table in tables(family) {
             // A table that cannot be read, perhaps because it is being replaced, counts as changed.

@@ -1,5 +1,6 @@
 //! A large firewall costs the agent nothing, and changes that the kernel does not announce are found.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -53,11 +54,15 @@ fn a_reload_of_iptables_legacy_is_noticed() {
     Lab::run(Topology::of(1), |lab| {
         let host = Host::new(lab)?;
         host.reaches_the_outside()?;
-        // The second time, the table is again as the agent has found it before.
-        for _ in 0..2 {
+        // Each reload follows a repair at once, and leaves the table as the agent has found it before.
+        for _ in 0..6 {
             load_iptables(lab, host.node, "legacy", PUPPET)?;
-            host.obeys_the_specific_rule_only()?;
+            let list = || host.node.netns().output(Command::new("ip6tables-legacy").args(["-w", "-S"]));
+            let deadline = Instant::now() + REST;
+            while !list()?.contains("overlay0") {
+                ensure!(Instant::now() < deadline, "the agent has not put its rules back");
+            }
         }
-        Ok(())
+        host.obeys_the_specific_rule_only()
     });
 }
