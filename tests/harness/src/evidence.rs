@@ -11,6 +11,9 @@ use crate::netns::Netns;
 use crate::node::Node;
 use crate::{binaries, command, machine};
 
+/// The file with the test's error. A suite prints that only at its end, which may be hours later.
+pub(crate) const ERROR: &str = "error";
+
 /// The commands that run in each namespace.
 const NETNS_COMMANDS: [&str; 7] = [
     "ip -d -s link show",
@@ -54,10 +57,9 @@ fn collect(lab: &Lab, with_bpf_objects: bool) -> anyhow::Result<PathBuf> {
     for netns in lab.all_netns() {
         std::fs::write(folder.join(format!("{}.netns", lab.short_name(&netns))), netns_state(&netns))?;
     }
-    for number in 0..2 {
-        let name = format!("underlay.pcap{number}");
-        // tcpdump writes the second file only after much traffic.
-        let _ = std::fs::copy(lab.folder().join(&name), folder.join(&name));
+    for name in [ERROR, "underlay.pcap0", "underlay.pcap1"] {
+        // A panic leaves no error, and tcpdump writes its second file only after much traffic.
+        let _ = std::fs::copy(lab.folder().join(name), folder.join(name));
     }
     Ok(folder)
 }

@@ -148,6 +148,7 @@ impl Lab {
             Self::new(topology).unwrap_or_else(|error| panic!("the lab cannot be built: {error:#}"));
         lab.nodes.iter_mut().for_each(Node::reuse_programs);
         if let Err(error) = test(&lab) {
+            let _ = std::fs::write(lab.folder.join(evidence::ERROR), format!("{error:?}\n"));
             panic!("{error:?}");
         }
     }
