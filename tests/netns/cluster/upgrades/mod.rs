@@ -170,18 +170,20 @@ fn has_all_of(new: &Value, old: &Value) -> Result<()> {
     }
 }
 
-/// Waits until the backups of all these managers have the same state, and returns it.
+/// Waits until the backups of all these managers have the same state, and returns it. Their texts may differ, because the last
+/// release lacks the fields that are derived from labels.
 fn agreed_state(lab: &Lab, managers: &[&Node]) -> Result<State> {
     let file = lab.folder().join("state.json");
     eventually("the managers have the same state", READY_TIMEOUT, || {
         let mut states = Vec::new();
         for manager in managers {
             manager.ctl(&["cluster", "backup", &file.display().to_string()])?;
-            states.push(serde_json::from_slice::<Backup>(&fs::read(&file)?)?.state);
+            let backup: Backup = serde_json::from_slice(&fs::read(&file)?)?;
+            states.push(serde_json::from_str::<State>(&backup.state)?);
             fs::remove_file(&file)?;
         }
         states.dedup();
         ensure!(states.len() == 1, "{states:#?}");
-        Ok(serde_json::from_str(&states[0])?)
+        Ok(states.remove(0))
     })
 }
