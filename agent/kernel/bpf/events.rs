@@ -71,12 +71,15 @@ impl Injector {
     /// # Errors
     /// The node has no underlay device, or it is down.
     pub fn introduce(&self, client: &Introduction) -> Result<()> {
-        self.receive_on_underlay(&keepalive::introduction(client))
+        self.receive(&keepalive::introduction(client), None)
     }
 
-    fn receive_on_underlay(&self, frame: &[u8]) -> Result<()> {
-        let options = TestRunOptions { data_in: Some(frame), ..TestRunOptions::default() };
-        ensure!(self.0.test_run(options)?.return_value == 1, "the underlay device is missing or down");
+    fn receive(&self, frame: &[u8], device: Option<u32>) -> Result<()> {
+        // The tenth word of `__sk_buff` is `ingress_ifindex`.
+        let metadata = [&[0; 36][..], &device.unwrap_or(0).to_ne_bytes()].concat();
+        let options =
+            TestRunOptions { data_in: Some(frame), ctx_in: Some(&metadata), ..TestRunOptions::default() };
+        ensure!(self.0.test_run(options)?.return_value == 1, "the client's device is missing or down");
         Ok(())
     }
 }
@@ -134,12 +137,12 @@ impl PacketEvents {
         Ok(lost - std::mem::replace(&mut self.lost_before, lost))
     }
 
-    /// Lets an Ethernet frame arrive on the underlay device.
+    /// Lets an Ethernet frame arrive on the device with this index, or on the underlay device.
     ///
     /// # Errors
     /// The node has no such device, or it is down.
-    pub fn receive_on_underlay(&self, frame: &[u8]) -> Result<()> {
-        self.injector.receive_on_underlay(frame)
+    pub fn receive(&self, frame: &[u8], device: Option<u32>) -> Result<()> {
+        self.injector.receive(frame, device)
     }
 }
 

@@ -42,6 +42,11 @@ pub(super) struct Hop {
 }
 
 impl Netlink {
+    /// The index of the device by which the host's packets to `target` leave.
+    pub async fn device_to(&self, target: IpAddr) -> Option<u32> {
+        Some(Hop::of(&self.route_to(target).await.ok()??)?.device)
+    }
+
     /// Why the host's packets to `target` go nowhere, if that is certain. The kernel takes most of a minute to notice that a
     /// router is dead. Unless the caller has a suspicion, the router is asked only then.
     pub async fn dead_end(&self, target: IpAddr, is_suspect: bool) -> Option<DeadEnd> {

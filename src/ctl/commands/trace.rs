@@ -8,7 +8,7 @@ use overlay_api::{Trace, TraceQuery, TraceStep, TraceVerdict, routes};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{self, StatusFormat, json, printable, table};
+use crate::output::{self, StatusFormat, printable, table};
 
 #[derive(Debug, Args)]
 #[command(after_help = TRACE_EXAMPLES)]
@@ -38,11 +38,7 @@ pub(crate) fn run(client: &Client, args: &TraceArgs, out: &mut dyn Write) -> Res
     let query = TraceQuery { from: args.from.clone(), to: args.to.clone() };
     let whole = client.call(routes::TRACE.request(&query).in_full())?;
     let trace = &whole.trace;
-    let text = match args.format {
-        StatusFormat::Text => report(trace),
-        StatusFormat::Json => json(&whole)?,
-    };
-    out.write_all(text.as_bytes())?;
+    out.write_all(args.format.render(&whole, || report(trace))?.as_bytes())?;
     // The output has the reason.
     if trace.verdict == TraceVerdict::Ok { Ok(()) } else { Err(Error::Several(Vec::new())) }
 }

@@ -87,6 +87,7 @@ pub use server::EchoServer;
 pub use sweep::sweep;
 pub use tunnel::Tunnel;
 pub use unanswered::{fails_with, is_unanswered};
+pub use underlay::second_address;
 pub use verified::{Verified, pinned_maps};
 pub use wait::eventually;
 pub use world::World;

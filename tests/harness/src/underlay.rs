@@ -44,7 +44,7 @@ pub(crate) const fn subnet(ipv6: bool) -> &'static str {
 }
 
 /// The address of the second network card of the node with this number.
-pub(crate) fn second_address(number: u8, ipv6: bool) -> IpAddr {
+pub fn second_address(number: u8, ipv6: bool) -> IpAddr {
     if ipv6 {
         Ipv6Addr::new(0x2001, 0xdb8, 2, 0, 0, 0, 0, number.into()).into()
     } else {

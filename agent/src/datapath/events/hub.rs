@@ -154,9 +154,9 @@ impl Events {
         Ok(events)
     }
 
-    /// Lets an Ethernet frame arrive on the underlay device.
-    pub(crate) fn receive_on_underlay(&self, frame: &[u8]) -> Result<()> {
-        self.lock().packets.receive_on_underlay(frame)
+    /// Lets an Ethernet frame arrive on the device with this index, or on the underlay device.
+    pub(crate) fn receive(&self, frame: &[u8], device: Option<u32>) -> Result<()> {
+        self.lock().packets.receive(frame, device)
     }
 
     /// Reports a DNS query. `describe` runs only if somebody wants it.

@@ -12,6 +12,7 @@ use overlay_api::model::Protocol;
 use overlay_core::diagnosis::trace::{Lookup, Outcome, Probe, Sent};
 use overlay_packet::{icmp, ip};
 use overlayd_kernel::clock;
+use overlayd_kernel::netlink::Netlink;
 use socket2::{Domain, Socket, Type};
 
 use crate::datapath::events::Events;
@@ -62,9 +63,9 @@ pub(super) fn from_socket(probe: Probe) -> Result<Sent> {
     Ok(Sent { at, took: clock::since_boot().saturating_sub(at), outcome })
 }
 
-/// Lets the probe arrive on the underlay device, from the client's address.
+/// Lets the probe arrive from the client's address. The firewall and `rp_filter` must see it on the device that leads to the client.
 pub(super) async fn from_client(events: &Events, client: IpAddr, probe: Probe) -> Result<Sent> {
-    let sequence: u32 = rand::random();
+    let (device, sequence) = (Netlink::open()?.device_to(client).await, rand::random::<u32>());
     let frame = |is_reset: bool| {
         let (ethernet, mut frame) = (PacketBuilder::ethernet2(CLIENT_MAC, GROUP_MAC), Vec::new());
         let packet = match (client, probe.to.ip()) {
@@ -87,11 +88,11 @@ pub(super) async fn from_client(events: &Events, client: IpAddr, probe: Probe) -
         Ok(frame)
     };
     let (first, at) = (frame(false)?, clock::since_boot());
-    events.receive_on_underlay(&first)?;
+    events.receive(&first, device)?;
     tokio::time::sleep(CLIENT_WAIT).await;
     if probe.protocol == Some(Protocol::Tcp) {
         // Otherwise the backend would repeat its reply to the client for a minute.
-        events.receive_on_underlay(&frame(true)?)?;
+        events.receive(&frame(true)?, device)?;
     }
     Ok(Sent { at, took: CLIENT_WAIT, outcome: Outcome::Silence })
 }

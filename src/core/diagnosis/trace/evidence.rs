@@ -50,7 +50,7 @@ pub enum ProbeSource {
     Endpoint(EndpointId),
     /// At a socket of the host.
     Host,
-    /// On the underlay device, as if this client had sent it.
+    /// On the device that leads to this client, as if the client had sent it.
     Client(IpAddr),
 }
 

@@ -152,9 +152,7 @@ impl Report<'_> {
             None => format!("a ping to {}", probe.to.ip()),
         };
         match source {
-            ProbeSource::Client(client) => {
-                format!("{what} arrives on the underlay device, in the name of {client}")
-            }
+            ProbeSource::Client(client) => format!("{what} arrives in the name of {client}"),
             ProbeSource::Endpoint(_) | ProbeSource::Host => format!("{} sends {what}", self.from),
         }
     }

@@ -6,18 +6,21 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_api::TraceVerdict;
 use overlay_api::model::Protocol;
 use overlay_harness::client::{ExpectedSource, is_closed};
 use overlay_harness::conversations::LongConversations;
 use overlay_harness::firewall::{enable_ufw, load_iptables, load_nftables, run_ufw};
 use overlay_harness::firewalld::Firewalld;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology, World, eventually};
+use overlay_harness::world::add_second_card;
+use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology, World, eventually, second_address};
 
 use super::{
     Hook, PROTOCOLS, attach_backend, cluster_with_client, create_service, create_service_expecting, targets,
     wait_for_backends, wait_for_backends_expecting,
 };
+use crate::diagnosis::tracing::expect;
 use crate::steps::{TIMEOUT, carries_large_packets, expect_error};
 
 /// The harness's firewalls do not open it.
@@ -312,6 +315,30 @@ fn commands_tell_which_family_a_firewall_drops() {
         let traced =
             said(node, &["trace", &external.address(true).to_string(), &over_ipv6[0].1.to_string()])?;
         ensure!(traced.contains("the firewall of n1 does not admit it"), "{traced}");
+        Ok(())
+    });
+}
+
+#[test]
+fn trace_shows_the_firewall_a_client_on_its_own_card() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([node], external) = (lab.nodes(), cluster_with_client(lab)?);
+        let _office = add_second_card(lab, node)?;
+        create_service(node, "web", PORT)?;
+        let _backend = attach_backend(lab, node, "web", "a", "1")?;
+        for open in ["eth0", "eth1"] {
+            deny_by_default(lab, node, &format!("iifname {open} accept"))?;
+            for ipv6 in [false, true] {
+                let port = SocketAddr::new(node.address(ipv6), PORT);
+                for (card, client) in [("eth0", external.address(ipv6)), ("eth1", second_address(2, ipv6))] {
+                    let (verdict, step) = match card == open {
+                        true => (TraceVerdict::Ok, "n1 delivers it to a"),
+                        false => (TraceVerdict::Failed, "the firewall of n1 does not admit it"),
+                    };
+                    expect(node, &format!("{client} {port}"), verdict, &[step])?;
+                }
+            }
+        }
         Ok(())
     });
 }
