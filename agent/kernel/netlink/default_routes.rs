@@ -11,13 +11,14 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use netlink_packet_route::address::AddressAttribute;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
+use netlink_packet_route::route::RouteMessage;
 use overlay_api::model::{DefaultRoute, PortRange};
 use overlay_core::datapath::reconcile::links::VethSpec;
 use rtnetlink::RouteMessageBuilder;
 
+use super::far_end::default_gateway;
 use super::rules::{Publisher, family_of, table_of};
-use super::{Netlink, is_errno, to_io_error};
+use super::{Netlink, is_errno, path_mtu, to_io_error};
 
 /// The metric of the default routes. It is high, so that other default routes are preferred. IPv6 routes have 1024 unless they
 /// say otherwise, and the kernel refuses a second one with the same metric.
@@ -130,19 +131,7 @@ fn is_about_broken_interface(error: &io::Error) -> bool {
 
 /// The interface and gateway of a route, if it is a default route that the kernel prefers to all of ours.
 fn next_hop_before_ours(route: &RouteMessage) -> Option<(u32, IpAddr)> {
-    let mut index = None;
-    let mut gateway = None;
-    let mut metric = 0;
-    for attribute in &route.attributes {
-        match attribute {
-            RouteAttribute::Oif(found) => index = Some(*found),
-            RouteAttribute::Gateway(RouteAddress::Inet(found)) => gateway = Some(IpAddr::V4(*found)),
-            RouteAttribute::Gateway(RouteAddress::Inet6(found)) => gateway = Some(IpAddr::V6(*found)),
-            RouteAttribute::Priority(found) => metric = *found,
-            _ => {}
-        }
-    }
-    let is_default =
-        route.header.destination_prefix_length == 0 && route.header.table == RouteHeader::RT_TABLE_MAIN;
-    index.zip(gateway).filter(|_| is_default && metric < PREFERRED_METRIC)
+    let gateway = default_gateway(route)?;
+    let path_mtu::DefaultRoute { interface, metric, .. } = path_mtu::DefaultRoute::read(route)?;
+    (metric < PREFERRED_METRIC).then_some((interface, gateway))
 }

@@ -79,7 +79,8 @@ pub(super) fn destination(RouteMessage { header, attributes, .. }: &RouteMessage
     IpNet::new(address, header.destination_prefix_length).ok()
 }
 
-fn default_gateway(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpAddr> {
+/// The gateway of a route, if it is a default route in the main table.
+pub(super) fn default_gateway(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpAddr> {
     if header.table != RouteHeader::RT_TABLE_MAIN || header.destination_prefix_length != 0 {
         return None;
     }

@@ -6,12 +6,12 @@ use futures_util::StreamExt as _;
 use ipnet::IpNet;
 use netlink_packet_core::NetlinkPayload;
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::MulticastGroup;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tracing::{info, warn};
 
 use super::Netlink;
+use super::far_end::destination;
 use super::inside::{InsideChange, InsideWatch};
 use crate::process::tasks;
 
@@ -114,13 +114,4 @@ impl From<NetlinkPayload<RouteNetlinkMessage>> for NetlinkEvent {
             _ => Self::Everything,
         }
     }
-}
-
-fn destination(route: &RouteMessage) -> Option<IpNet> {
-    let address = route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some((*address).into()),
-        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some((*address).into()),
-        _ => None,
-    })?;
-    IpNet::new(address, route.header.destination_prefix_length).ok()
 }

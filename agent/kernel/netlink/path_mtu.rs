@@ -90,7 +90,7 @@ pub(super) struct DefaultRoute {
     pub(super) family: AddressFamily,
     pub(super) table: u32,
     pub(super) interface: u32,
-    metric: u32,
+    pub(super) metric: u32,
 }
 
 impl DefaultRoute {

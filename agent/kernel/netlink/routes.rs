@@ -14,6 +14,7 @@ use overlay_api::text::Hinted;
 use overlay_core::cluster::underlay::HeldAddress;
 use rtnetlink::RouteMessageBuilder;
 
+use super::far_end::destination;
 use super::{Interfaces, Netlink, to_io_error};
 
 /// Addresses that only a default route leads to. Nothing is sent to them: they serve to ask the kernel for its default
@@ -136,17 +137,9 @@ impl Netlink {
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let routes =
                 self.dump_routes(family, Some(libc::RT_TABLE_LOCAL)).context("listing the local routes")?;
-            for RouteMessage { header, attributes, .. } in routes {
-                let length = if family == AddressFamily::Inet { 32 } else { 128 };
-                if header.kind != RouteType::Local || header.destination_prefix_length != length {
-                    continue;
-                }
-                addresses.extend(attributes.into_iter().filter_map(|attribute| match attribute {
-                    RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(IpAddr::from(address)),
-                    RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(address.into()),
-                    _ => None,
-                }));
-            }
+            let local = routes.iter().filter(|route| route.header.kind == RouteType::Local);
+            let single = local.filter_map(destination).filter(|net| net.prefix_len() == net.max_prefix_len());
+            addresses.extend(single.map(|net| net.addr()));
         }
         Ok(addresses)
     }
