@@ -147,6 +147,7 @@ impl Netlink {
     /// # Errors
     /// The error names the device and the failed step. A device that could not be completed is removed again.
     pub async fn apply(&self, action: &LinkAction) -> Result<()> {
+        let of_veth = || format!("veth pair {}", action.device());
         match action {
             LinkAction::CreateVxlan(spec) => {
                 self.create_vxlan(spec).await.with_context(|| format!("VXLAN device {}", spec.name))
@@ -154,27 +155,13 @@ impl Netlink {
             LinkAction::CreateGateway(name) => {
                 self.create_gateway(name).await.with_context(|| format!("gateway device {name}"))
             }
-            LinkAction::CreateVeth(spec) => {
-                self.create_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
-            LinkAction::SetMtu(spec) => {
-                self.set_veth_mtu(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
-            LinkAction::SetGsoMaxSize(spec) => {
-                self.set_gso_max_size(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
-            LinkAction::CompleteVeth(spec) => {
-                self.complete_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
-            LinkAction::RepairVeth(spec) => {
-                self.repair_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
-            LinkAction::UpdateRoutes(spec) => {
-                self.update_routes(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
-            LinkAction::UpdateRules(spec) => {
-                Self::update_rules(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
-            }
+            LinkAction::CreateVeth(spec) => self.create_veth(spec).await.with_context(of_veth),
+            LinkAction::SetMtu(spec) => self.set_veth_mtu(spec).await.with_context(of_veth),
+            LinkAction::SetGsoMaxSize(spec) => self.set_gso_max_size(spec).await.with_context(of_veth),
+            LinkAction::CompleteVeth(spec) => self.complete_veth(spec).await.with_context(of_veth),
+            LinkAction::RepairVeth(spec) => self.repair_veth(spec).await.with_context(of_veth),
+            LinkAction::UpdateRoutes(spec) => self.update_routes(spec).await.with_context(of_veth),
+            LinkAction::UpdateRules(spec) => Self::update_rules(spec).await.with_context(of_veth),
             LinkAction::SetUp(name) => self
                 .set(LinkUnspec::new_with_name(name).up().build())
                 .await
