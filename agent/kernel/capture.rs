@@ -13,6 +13,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use overlay_core::cluster::model::NetnsRef;
 use socket2::{Domain, Socket, Type};
 
+use super::link_address::link_address;
 use super::netlink::Netlink;
 use super::netns;
 
@@ -42,18 +43,7 @@ struct Timestamp {
 
 /// Binds a packet socket to an interface, on which it then receives this ethertype; with 0, it only sends.
 pub(crate) fn bind(socket: &Socket, ifindex: u32, ethertype: u16) -> Result<()> {
-    // SAFETY: a `sockaddr_ll` of zeros is valid.
-    let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
-    address.sll_family = libc::AF_PACKET as u16;
-    address.sll_protocol = ethertype.to_be();
-    address.sll_ifindex = ifindex.cast_signed();
-    // SAFETY: the pointer is valid for the given length.
-    if unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size_of_val(&address) as u32) }
-        < 0
-    {
-        return Err(io::Error::last_os_error()).context("binding a packet socket");
-    }
-    Ok(())
+    socket.bind(&link_address(ifindex, ethertype, [0; 6])).context("binding a packet socket")
 }
 
 impl PacketSocket {

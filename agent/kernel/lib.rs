@@ -17,6 +17,7 @@ pub mod host_access;
 pub mod host_settings;
 pub mod ipsec;
 pub mod keepalive;
+mod link_address;
 pub mod mtu;
 pub mod netlink;
 pub mod netns;

@@ -12,7 +12,9 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use overlay_api::model::MacAddr;
 use overlay_core::datapath::reconcile::floating::solicited_node_group;
-use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+
+use crate::link_address::link_address;
 
 /// The question is sent so often.
 const ATTEMPTS: usize = 3;
@@ -97,7 +99,7 @@ impl Solicitation {
     }
 
     fn by_arp(&self, own: [u8; 6], target: Ipv4Addr) -> Result<(Socket, SockAddr, Vec<u8>)> {
-        let everybody = self.link_address(libc::ETH_P_ARP as u16, [0xff; 6])?;
+        let everybody = link_address(self.device, libc::ETH_P_ARP as u16, [0xff; 6]);
         let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         socket.bind(&everybody)?;
         let source = if let Some(IpAddr::V4(source)) = self.source { source } else { Ipv4Addr::UNSPECIFIED };
@@ -115,7 +117,7 @@ impl Solicitation {
         packet.icmpv6_raw(SOLICITATION, 0, [0; 4]).write(&mut request, &body)?;
         // See RFC 2464, section 7.
         let [.., a, b, c, d] = group;
-        let members = self.link_address(libc::ETH_P_IPV6 as u16, [0x33, 0x33, a, b, c, d])?;
+        let members = link_address(self.device, libc::ETH_P_IPV6 as u16, [0x33, 0x33, a, b, c, d]);
         Ok((Socket::new(Domain::PACKET, Type::DGRAM, None)?, members, request))
     }
 
@@ -125,19 +127,6 @@ impl Solicitation {
         socket.connect(SocketAddrV6::new(ALL_NODES, 1, 0, self.device))?;
         let IpAddr::V6(source) = socket.local_addr()?.ip() else { bail!("the device has no IPv6 address") };
         Ok(source)
-    }
-
-    fn link_address(&self, ethertype: u16, mac: [u8; 6]) -> Result<SockAddr> {
-        let mut storage = SockAddrStorage::zeroed();
-        // SAFETY: the storage has room for an address of any family, and zeros are a valid one of this.
-        let link = unsafe { storage.view_as::<libc::sockaddr_ll>() };
-        link.sll_family = libc::AF_PACKET as u16;
-        link.sll_protocol = ethertype.to_be();
-        link.sll_ifindex = self.device.try_into()?;
-        link.sll_halen = 6;
-        link.sll_addr[..6].copy_from_slice(&mac);
-        // SAFETY: the storage holds an address of this length.
-        Ok(unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_ll>().try_into()?) })
     }
 }
 

@@ -2,9 +2,7 @@
 //! as endpoints' packets, and reads which peers replied. The BPF programs answer requests and record replies.
 
 use std::io::{self, ErrorKind};
-use std::mem::size_of;
 use std::net::{IpAddr, UdpSocket};
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -22,9 +20,11 @@ use overlay_core::datapath::reconcile::floating::Notice;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_packet::echo::{Echo, EchoKind, IN_CLEAR, LEN, TIME_MASK, VNI, offer};
 use overlay_packet::{ethernet, vxlan};
+use socket2::{Domain, Socket, Type};
 
 use super::encode::Encode as _;
 use super::tables;
+use crate::link_address::link_address;
 use crate::{clock, keepalive};
 
 /// Inserts an entry only if the key does not exist (`linux/bpf.h`).
@@ -49,20 +49,14 @@ pub struct Probes {
 /// Sends echo requests to peers' data ports.
 pub struct EchoClient {
     /// A packet socket, which only sends. Its packets bypass the host's firewall rules, as endpoints' packets do.
-    socket: OwnedFd,
+    socket: Socket,
     echoes: HashMap<MapData, VtepKey, Echoes>,
 }
 
 impl EchoClient {
     pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
-        // SAFETY: socket(2) takes only numbers.
-        let socket = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
-        if socket < 0 {
-            return Err(io::Error::last_os_error())
-                .context(Hinted::new("opening a packet socket", "the agent needs CAP_NET_RAW"));
-        }
-        // SAFETY: the descriptor was just opened, and nothing else owns it.
-        let socket = unsafe { OwnedFd::from_raw_fd(socket) };
+        let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)
+            .context(Hinted::new("opening a packet socket", "the agent needs CAP_NET_RAW"))?;
         Ok(Self { socket, echoes: open_echoes(ebpf)? })
     }
 
@@ -226,24 +220,8 @@ impl EchoClient {
     /// Sends an IP packet through the device, without a next hop.
     fn send(&self, ifindex: u32, v4: bool, packet: &[u8]) -> io::Result<()> {
         let protocol = if v4 { ethernet::IPV4 } else { ethernet::IPV6 };
-        // SAFETY: a `sockaddr_ll` of zeros is valid.
-        let mut to: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
-        to.sll_family = libc::AF_PACKET as u16;
-        to.sll_protocol = protocol.to_be();
-        to.sll_ifindex = ifindex.cast_signed();
-        to.sll_halen = 6;
-        // SAFETY: both pointers are valid for the given lengths.
-        let sent = unsafe {
-            libc::sendto(
-                self.socket.as_raw_fd(),
-                packet.as_ptr().cast(),
-                packet.len(),
-                libc::MSG_DONTWAIT,
-                (&raw const to).cast(),
-                size_of::<libc::sockaddr_ll>() as u32,
-            )
-        };
-        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        let to = link_address(ifindex, protocol, [0; 6]);
+        self.socket.send_to_with_flags(packet, &to, libc::MSG_DONTWAIT).map(drop)
     }
 
     /// Returns this peer's reply to the latest request that it has answered, and the one to the latest direct request, if
