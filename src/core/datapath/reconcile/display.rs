@@ -65,21 +65,3 @@ impl fmt::Display for Program {
         })
     }
 }
-
-impl Program {
-    /// Describes where the program is attached, as in "tc_guard on the egress of eth0".
-    pub fn on(self, ifname: &str) -> String {
-        let direction = match self {
-            Self::TcEndpoint
-            | Self::TcUnderlay
-            | Self::TcOverlay
-            | Self::TcClient
-            | Self::TcEthernet
-            | Self::TcBridgeOut
-            | Self::TcGateway => "ingress",
-            Self::TcGuard | Self::TcHost | Self::TcVpnGuard | Self::TcBridgeIn => "egress",
-            Self::XdpEntry | Self::XdpUnderlay => "XDP",
-        };
-        format!("{self} on the {direction} of {ifname}")
-    }
-}

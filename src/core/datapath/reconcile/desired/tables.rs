@@ -73,19 +73,9 @@ impl DesiredTables {
     ///
     /// `ifindexes` has the interface indexes of the VXLAN device and of the veth pairs' host ends, by name. A local
     /// endpoint that is not in it has no device yet, so it gets no entry that would refer to the device.
+    ///
+    /// With `changed`, the update visits only the local endpoints that have changed.
     pub fn update(
-        &mut self,
-        host: &Host<'_>,
-        intent: &Intent,
-        view: &View,
-        attachments: &SharedMap<EndpointId, Attachment>,
-        ifindexes: &BTreeMap<String, u32>,
-    ) -> &Tables {
-        self.update_changed(host, intent, view, attachments, ifindexes, None)
-    }
-
-    /// Does the same as [`DesiredTables::update`], but visits only the local endpoints that have `changed`.
-    pub fn update_changed(
         &mut self,
         host: &Host<'_>,
         intent: &Intent,

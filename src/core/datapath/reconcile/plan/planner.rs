@@ -36,7 +36,7 @@ impl Planner {
         };
     }
 
-    /// Updates the desired tables from all inputs, as [`DesiredTables::update_changed`] describes.
+    /// Updates the desired tables from all inputs, as [`DesiredTables::update`] describes.
     pub fn update(
         &mut self,
         host: &Host<'_>,
@@ -46,7 +46,7 @@ impl Planner {
         ifindexes: &BTreeMap<String, u32>,
         changed: Option<&Changed>,
     ) {
-        self.desired.update_changed(host, intent, view, attachments, ifindexes, changed);
+        self.desired.update(host, intent, view, attachments, ifindexes, changed);
     }
 
     /// Updates the desired tables if nothing but the endpoints of these nodes has changed since the last update.

@@ -300,7 +300,7 @@ proptest! {
             let names = world.attachments.values().map(|here| here.host_ifname("ovl")).skip(1);
             let ifindexes = names.zip(100..).collect();
             let update = |tables: &mut DesiredTables| {
-                tables.update(&host, &world.intent, &world.view, &world.attachments, &ifindexes).clone()
+                tables.update(&host, &world.intent, &world.view, &world.attachments, &ifindexes, None).clone()
             };
             prop_assert_eq!(update(&mut updated), update(&mut DesiredTables::default()));
         }

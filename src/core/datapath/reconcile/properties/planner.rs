@@ -87,7 +87,7 @@ proptest! {
             }
             let plan = planner.plan(&kernel, complete);
             let mut from_scratch = DesiredTables::default();
-            let desired = from_scratch.update(&host, intent, view, attachments, &ifindexes);
+            let desired = from_scratch.update(&host, intent, view, attachments, &ifindexes, None);
             prop_assert_eq!(&plan, &plan_tables(desired, &kernel, complete));
             for (_, action) in plan.iter().enumerate().filter(|(step, _)| failures >> (step % 64) & 1 == 0) {
                 kernel.apply(action);

@@ -51,7 +51,8 @@ fn desired(world: &World, underlay: Option<&Underlay>) -> Tables {
     let endpoints = world.attachments.values().map(|attachment| attachment.host_ifname("ovl"));
     let ifindexes = [config.vxlan_device.clone()].into_iter().chain(endpoints).zip(99..).collect();
     let mut tables = DesiredTables::default();
-    let tables = tables.update(&host, &world.intent, &world.view, &world.attachments, &ifindexes).clone();
+    let tables =
+        tables.update(&host, &world.intent, &world.view, &world.attachments, &ifindexes, None).clone();
     assert_eq!(tables.node.and_then(|node| node.vxlan_ifindex), underlay.and(NonZeroU32::new(99)));
     tables
 }
@@ -101,7 +102,7 @@ fn an_endpoint_without_a_device_has_no_local_entries() {
     let config = Config::default();
     let host = Host { me: world.me, config: &config, underlay: None, path_mtus: &BTreeMap::new(), mark: 7 };
     let mut tables = DesiredTables::default();
-    let tables = tables.update(&host, &world.intent, &world.view, &world.attachments, &BTreeMap::new());
+    let tables = tables.update(&host, &world.intent, &world.view, &world.attachments, &BTreeMap::new(), None);
     assert_eq!(tables.sources, BTreeMap::new());
     assert!(tables.fdb.values().all(|to| matches!(to, Destination::Remote { .. })));
     assert_eq!(tables.networks.len(), 1);
@@ -266,6 +267,16 @@ fn no_endpoint_can_take_the_gateways_address() {
     assert_eq!(desired(&world, Some(&underlay(1500))).neighbours[&gateway], MacAddr::gateway(mynet.vni));
 }
 
+/// Describes where a program is attached, as in "tc_guard on the egress of eth0".
+fn describe_hook((program, ifname): (Program, String)) -> String {
+    let direction = match program {
+        Program::TcGuard | Program::TcHost | Program::TcVpnGuard | Program::TcBridgeIn => "egress",
+        Program::XdpEntry | Program::XdpUnderlay => "XDP",
+        _ => "ingress",
+    };
+    format!("{program} on the {direction} of {ifname}")
+}
+
 #[test]
 fn programs_are_attached_to_existing_devices() {
     let config = Config::default();
@@ -281,10 +292,7 @@ fn programs_are_attached_to_existing_devices() {
     };
     let on = |underlay, observed: &Links| -> Vec<String> {
         let host = Host { me: node_id(1), config: &config, underlay, path_mtus: &BTreeMap::new(), mark: 7 };
-        hooks(&host, observed, &BTreeSet::new(), &Mesh::Idle)
-            .into_iter()
-            .map(|(program, ifname)| program.on(&ifname))
-            .collect()
+        hooks(&host, observed, &BTreeSet::new(), &Mesh::Idle).into_iter().map(describe_hook).collect()
     };
     assert_eq!(
         on(Some(&own), &observed),
@@ -315,7 +323,7 @@ fn programs_are_attached_to_existing_devices() {
     let device = |name: &str, has_ethernet| HostDevice { name: name.to_owned(), has_ethernet };
     let others = BTreeSet::from([device("docker0", true), device("eth1", true), device("wg0", false)]);
     let clients = hooks(&host, &Links::default(), &others, &Mesh::Tc { why: String::new() });
-    let clients: Vec<String> = clients.into_iter().map(|(program, ifname)| program.on(&ifname)).collect();
+    let clients: Vec<String> = clients.into_iter().map(describe_hook).collect();
     assert_eq!(
         clients,
         [
