@@ -13,7 +13,7 @@ use overlay_api::model::TunnelStage;
 use overlay_api::text::Hinted;
 use overlay_core::cluster::model::Attachment;
 use overlay_core::cluster::shared::SharedMap;
-use overlay_core::cluster::underlay::HeldAddress;
+use overlay_core::cluster::underlay::{HeldAddress, is_link_local};
 use overlay_core::config::Config;
 use overlay_core::containers::exposure;
 use overlay_core::datapath::reconcile::bond::{Bond, BondMember};
@@ -531,11 +531,4 @@ fn is_overlays(name: &str, config: &Config) -> bool {
         || name == config.tunnel_device
         || Attachment::is_host_ifname(name, &config.veth_prefix)
         || name.starts_with(exposure::IFNAME_PREFIX)
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    }
 }

@@ -18,6 +18,14 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// Whether the address is valid only on its own link (RFC 3927 and 4291).
+pub const fn is_link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
+}
+
 /// Whether packets for the address may cross the Internet. Those for documentation (RFC 5737, 3849 and 9637) do not.
 pub fn is_public(address: IpAddr) -> bool {
     let is_example = match address.to_canonical() {

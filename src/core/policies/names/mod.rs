@@ -32,6 +32,7 @@ pub use self::warnings::{ResolvedNames, WILDCARD_CAVEAT, name_warnings, new_exac
 pub use super::selection::exact_name;
 use super::selection::is_group;
 use crate::cluster::intent::Intent;
+use crate::cluster::underlay::is_link_local;
 
 /// How many addresses a container keeps. The one that it has not used for the longest time makes room.
 pub const MAX_NAMED: usize = 4096;
@@ -58,11 +59,7 @@ pub(crate) const METADATA: [IpAddr; 4] = [
 /// networks, or to the metadata of its host.
 pub fn is_opened_by_name(address: IpAddr, intent: &Intent) -> bool {
     let address = address.to_canonical();
-    let is_link_local = match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    };
-    !(is_link_local
+    !(is_link_local(address)
         || is_group(address.into())
         || METADATA.contains(&address)
         || intent.nodes.values().any(|node| node.addr == address)

@@ -10,6 +10,7 @@ use overlay_api::model::{Direction, Peer, Ports};
 
 use super::record::{Answer, ConnectionRecord, End, Tally};
 use crate::cluster::intent::Intent;
+use crate::cluster::underlay::is_link_local;
 use crate::policies::selection::OtherEnd;
 
 /// Connections of one container with one other end on one port.
@@ -88,11 +89,7 @@ impl<'a> Sighting<'a> {
 
     /// Whether this address of the host leads a replica elsewhere to its own host, and not to this one.
     fn is_on_every_host(&self, address: IpAddr, intent: &Intent) -> bool {
-        let is_link_local = match address {
-            IpAddr::V4(address) => address.is_link_local(),
-            IpAddr::V6(address) => address.is_unicast_link_local(),
-        };
-        is_link_local
+        is_link_local(address)
             || address.is_loopback()
             || self.bridge(address).is_some()
             || intent.networks.values().any(|network| network.subnet_of(address).is_some())

@@ -26,6 +26,7 @@ use crate::cluster::intent::Intent;
 use crate::cluster::model::{Attachment, Service};
 use crate::cluster::reachability::RoundTrips;
 use crate::cluster::shared::SharedMap;
+use crate::cluster::underlay::is_link_local;
 use crate::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, PortKey, ServiceTables,
 };
@@ -287,11 +288,7 @@ impl DesiredServices {
 
 /// Whether other hosts can reach this address.
 const fn is_reachable(address: IpAddr) -> bool {
-    let link_local = match address {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    };
-    !(link_local || address.is_loopback() || address.is_multicast() || address.is_unspecified())
+    !(is_link_local(address) || address.is_loopback() || address.is_multicast() || address.is_unspecified())
 }
 
 /// Returns the services that clients can reach through this node, with their slots.
