@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use overlay_api::Trace;
 use overlay_core::cluster::facts::Symptom;
-use overlay_core::diagnosis::doctor::{Complaint, Depth, Scene, is_cured};
-use overlayd_kernel::clock;
+use overlay_core::diagnosis::doctor::{Complaint, Depth, is_cured};
 use tokio::sync::Mutex;
 use tokio::time::{Duration, timeout};
 
+use super::stalls::scene;
 use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
 use crate::diagnosis::trace;
@@ -28,14 +28,7 @@ pub(super) async fn observe(
     let Some(member) = &state.member else { return Vec::new() };
     let intent = member.intent();
     let snapshot = member.snapshot();
-    let boot = clock::since_epoch().saturating_sub(clock::since_boot());
-    let scene = Scene {
-        me: member.node,
-        intent: &intent,
-        view: &snapshot.view,
-        attachments: &state.attachments,
-        boot,
-    };
+    let scene = scene(state, member, &intent, &snapshot.view);
     let failing_targets = connections.failing_targets();
     let steering = &Mutex::new(());
     let complaints = failing_targets
