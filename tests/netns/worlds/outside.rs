@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Result;
 use overlay_api::Exposure;
-use overlay_harness::EchoServer;
 use overlay_harness::client::ExpectedSource;
+use overlay_harness::{EchoServer, World};
 
 use super::{Check, Cluster};
 use crate::steps::{NARROW_MTU, SUBNETS, carries_large_packets};
@@ -67,6 +67,10 @@ fn clients_enter_an_exposed_network(cluster: &Cluster<'_>) -> Result<()> {
     let allowed = format!("--allow-from={},{}", external.address(false), external.address(true));
     let exposure: Exposure = host.ctl_json(&["network", "expose", "blue", &allowed])?;
     SUBNETS.iter().try_for_each(|subnet| world.route_to(lab, external, host, subnet))?;
+    if *world == World::Vpn {
+        // As the manual says: nftables' `fib` may ignore `suppress_prefixlength` in IPv6.
+        host.netns().ip(&format!("route add {} dev vpn0", external.address(true)))?;
+    }
     if let Some(firewalld) = external.firewalld() {
         firewalld.forward_to(&SUBNETS)?;
     }
