@@ -78,19 +78,7 @@ impl Exchange {
 
     /// Asks for a list, and keeps only the messages whose bodies are `wanted`.
     pub(crate) fn dump_where(&self, kind: u16, body: &[u8], wanted: Filter<'_>) -> io::Result<Vec<Message>> {
-        for _ in 0..MAX_ATTEMPTS {
-            self.send(kind, NLM_F_DUMP, body)?;
-            let mut messages = Vec::new();
-            let mut keep = |message: &[u8]| {
-                if wanted(&message[HEADER..]) {
-                    messages.push(Message(message.to_vec()));
-                }
-            };
-            if !self.receive(true, &mut keep)?.is_interrupted {
-                return Ok(messages);
-            }
-        }
-        Err(io::Error::other(format!("the kernel's list changed {MAX_ATTEMPTS} times while it was read")))
+        self.repeat(wanted, || self.send(kind, NLM_F_DUMP, body))
     }
 
     /// Asks for a list, and calls `found` with each body, so the list is never in memory as a whole. Unlike [`Self::dump`], this
@@ -117,6 +105,26 @@ impl Exchange {
             }
         };
         Ok(self.dump(request.header.message_type, &bytes[HEADER..])?.into_iter().filter_map(decode).collect())
+    }
+
+    fn repeat(
+        &self,
+        wanted: Filter<'_>,
+        mut send: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<Vec<Message>> {
+        for _ in 0..MAX_ATTEMPTS {
+            send()?;
+            let mut messages = Vec::new();
+            let mut keep = |message: &[u8]| {
+                if wanted(&message[HEADER..]) {
+                    messages.push(Message(message.to_vec()));
+                }
+            };
+            if !self.receive(true, &mut keep)?.is_interrupted {
+                return Ok(messages);
+            }
+        }
+        Err(io::Error::other(format!("the kernel's list changed {MAX_ATTEMPTS} times while it was read")))
     }
 
     fn send(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
