@@ -13,6 +13,10 @@ INSTALLED := $(OVERLAY_BIN_DIR)
 # Debug builds: they are not optimized, so the demo and the tests start soon after a change.
 export OVERLAY_BIN_DIR := $(CARGO_TARGET_DIR)/debug
 IS_FIRST_BUILD := $(if $(wildcard $(OVERLAY_BIN_DIR)/overlayd),,yes)
+# The state for incremental builds slows the first one down, and serves only those who edit.
+ifeq ($(wildcard $(OVERLAY_BIN_DIR)/incremental/*)$(shell git status --porcelain --untracked-files=no 2>/dev/null),)
+export CARGO_INCREMENTAL ?= 0
+endif
 # Benchmarks need optimized builds.
 RELEASE := $(CARGO_TARGET_DIR)/release
 
