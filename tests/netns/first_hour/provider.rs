@@ -61,10 +61,12 @@ impl Image {
     /// The commands that close all ports but those of SSH and of the sites, and run the boot script.
     const fn first_boot(self) -> &'static str {
         match self {
-            Self::Ubuntu => "ufw allow 22,80,443,8000,8080,8081/tcp; ufw --force enable; sh -e /root/startup",
+            Self::Ubuntu => {
+                "ufw allow 22,80,8000,8081/tcp; ufw allow 443; ufw --force enable; sh -e /root/startup"
+            }
             Self::Google => "true",
             Self::RedHat => {
-                "for port in 80 443 8000 8080 8081; do firewall-offline-cmd --add-port $port/tcp; done; \
+                "for port in 80/tcp 443/tcp 8000/tcp 8081/tcp 443/udp; do firewall-offline-cmd --add-port $port; done; \
                  systemctl enable --now firewalld; sh -e /root/startup"
             }
         }

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use overlay_harness::{ExternalNetwork, Machine, eventually};
 
 use super::quick_start::{PAGE, QuickStart, expect_page_on, wait_for_network};
+use crate::hints::command_in;
 use crate::steps::TIMEOUT;
 
 /// The part that creates the cluster, and the part that connects containers.
@@ -26,7 +27,8 @@ pub(crate) fn create_command(logins: &[(&str, String)]) -> Result<String> {
     Ok(setup()?.0.laptop_commands(logins).join("\n"))
 }
 
-/// Creates `mynet`, starts `web1` and `web2`, and fetches their page by name and by the published port.
+/// Creates `mynet`, starts `web1` and `web2`, and fetches their page by name and by the published port. It opens that port where
+/// `service create` says so.
 pub(crate) fn connect_containers(laptop: &Machine, servers: [&Machine; 3]) -> Result<()> {
     let (_, part) = setup()?;
     let logins = servers.map(|server| ("root", server.address().to_owned()));
@@ -34,8 +36,11 @@ pub(crate) fn connect_containers(laptop: &Machine, servers: [&Machine; 3]) -> Re
         bail!("README has other commands than this test knows");
     };
     laptop.run(create)?;
-    laptop.run(publish)?;
+    let warnings = laptop.run(&format!("{publish} 2>&1"))?;
     for server in servers {
+        for warning in warnings.lines().filter(|line| line.contains(&format!("on {}, ", server.name()))) {
+            server.run(command_in(warning)?)?;
+        }
         wait_for_network(std::slice::from_ref(server), "mynet")?;
     }
     let [n1, n2, n3] = servers;
