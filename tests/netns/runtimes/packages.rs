@@ -62,13 +62,18 @@ const NEXT_IMAGE: &str = r"
 /// People fetch its file on each host.
 const MAX_IMAGE_BYTES: u64 = 21_000_000;
 
+#[test]
+fn the_image_is_small() -> Result<()> {
+    let image_bytes = std::fs::metadata(package("tar")?)?.len();
+    ensure!(image_bytes < MAX_IMAGE_BYTES, "the image has {image_bytes} bytes");
+    Ok(())
+}
+
 /// `docker compose up` replaces the container when there is a new image. `overlayctl` works in the container and, copied out
 /// of it, on the host.
 #[test]
 fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
     Lab::run(Topology::of(2), |lab| {
-        let image_bytes = std::fs::metadata(package("tar")?)?.len();
-        ensure!(image_bytes < MAX_IMAGE_BYTES, "the image has {image_bytes} bytes");
         let machines = Machine::boot_all::<2>(lab, System::Sid)?;
         for machine in &machines {
             machine.copy(&package("tar")?, IMAGE)?;
