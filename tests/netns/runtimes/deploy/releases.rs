@@ -145,7 +145,7 @@ fn a_rollback_gives_what_last_worked_wherever_an_up_has_failed() {
 
         stage.expect(
             "echo bad | tee conf/a conf/added; compose up || compose rollback",
-            &["is rolled back"],
+            &["going back to the former web", "shop already runs"],
         )?;
         expect_seen("two old")?;
         stage.sh("echo two >conf/a; rm conf/added; compose move web n2")?;

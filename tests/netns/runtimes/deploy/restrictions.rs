@@ -49,7 +49,8 @@ fn ports_are_as_shut_as_with_plain_compose() {
         write(n1, "/root/plain/compose.yaml", FILE)?;
         n1.run("cd /root/plain; docker compose up --detach")?;
         SERVED.into_iter().try_for_each(|(port, served)| expect(stage, 1, port, served))?;
-        expect(stage, 1, 8443, [true, true])?;
+        // The host's agent obeys the label also for the ports that Docker publishes.
+        expect(stage, 1, 8443, [false, false])?;
         n1.run("cd /root/plain; docker compose down")?;
 
         for (from, to, cause) in [
