@@ -50,6 +50,8 @@ fn ports_are_as_shut_as_with_plain_compose() {
         n1.run("cd /root/plain; docker compose up --detach")?;
         SERVED.into_iter().try_for_each(|(port, served)| expect(stage, 1, port, served))?;
         // The host's agent obeys the label also for the ports that Docker publishes.
+        let from_the_lan = format!("curl -sSf http://{}:8443/hostname", n1.address());
+        eventually("an allowed client gets in", TIMEOUT, || n2.run(&from_the_lan))?;
         expect(stage, 1, 8443, [false, false])?;
         n1.run("cd /root/plain; docker compose down")?;
 
@@ -92,7 +94,7 @@ fn ports_are_as_shut_as_with_plain_compose() {
             expect(stage, 2, port, served)?;
         }
         n1.run("curl -sSf http://127.0.0.1:5432/hostname")?;
-        n2.run(&format!("curl -sSf http://{}:8443/hostname", n1.address()))?;
+        n2.run(&from_the_lan)?;
         expect(stage, 1, 8443, [false, false])?;
         stage.expect("compose up", &["up to date"])?;
 
