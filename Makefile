@@ -55,7 +55,7 @@ setup: ## Installs what cargo build needs (quick when nothing is missing)
 	@scripts/setup
 
 FORECAST := $(if $(IS_FIRST_BUILD),The first build takes about 7 minutes on two cores.)
-demo: FORECAST := The demo takes about $(if $(INSTALLED),a minute,$(if $(IS_FIRST_BUILD),7 minutes on two cores with the first build,a minute)).
+demo: FORECAST := The demo takes about $(if $(INSTALLED),a minute,$(if $(IS_FIRST_BUILD),8 minutes on two cores with the first build,a minute)).
 
 # There are no examples. Asking for them gives the dependencies the features that they have in tests, so that
 # `cargo test` builds none of them again.
