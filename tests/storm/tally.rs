@@ -42,6 +42,11 @@ impl Tally {
         }
     }
 
+    /// Whether so few probes after bursts had to pass that a few more closed bursts would miss the floor.
+    pub(crate) fn allows_little(&self) -> bool {
+        self.after_bursts.percent(&[Answer::Yes as usize]) < 2 * MIN_ALLOWED_AFTER_BURSTS
+    }
+
     /// Checks that the storm has demanded enough to be worth its verdict.
     ///
     /// # Errors

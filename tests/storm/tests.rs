@@ -288,22 +288,38 @@ fn a_storm_that_demands_little_is_below_the_floors() {
     );
 }
 
+/// A cluster with a service, and with enough containers.
+fn full_model() -> Model {
+    let mut model = model_with_service();
+    for id in (10..14).map(ContainerId) {
+        model.containers.insert(id, Container { id, ..model.containers[&CLIENT] });
+    }
+    model
+}
+
+/// How many of 200 steps have a text at this place of their JSON.
+fn count_steps(model: &Model, pointer: &str) -> usize {
+    let mut generator = Generator::new(Dice::new(1));
+    let steps = (0..200).map(|_| serde_json::to_value(generator.next(model)).unwrap());
+    steps.filter(|step| step.pointer(pointer).is_some_and(serde_json::Value::is_string)).count()
+}
+
 #[test]
 fn a_service_without_a_backend_is_likely_to_get_one() {
-    let mut model = model_with_service();
-    for id in 10..14 {
-        model
-            .containers
-            .insert(ContainerId(id), Container { id: ContainerId(id), ..model.containers[&CLIENT] });
-    }
-    let backends_among_steps = |model: &Model| {
-        let mut generator = Generator::new(Dice::new(1));
-        let steps = (0..200).map(|_| serde_json::to_value(generator.next(model)).unwrap());
-        steps.filter(|step| step["container"]["attach"]["service"].is_string()).count()
-    };
-    let usual = backends_among_steps(&model);
+    let mut model = full_model();
+    let usual = count_steps(&model, "/container/attach/service");
     model.containers.values_mut().for_each(|container| container.service = None);
-    assert!(backends_among_steps(&model) > 3 * usual.max(1));
+    assert!(count_steps(&model, "/container/attach/service") > 3 * usual.max(1));
+}
+
+#[test]
+fn a_policy_that_shuts_everything_is_likely_to_go() {
+    let removals = |selector| {
+        let policy = Policy { selector, inbound: Some(Default::default()), outbound: None };
+        let model = settled(full_model(), |config| config.policies = [(PolicyName::First, policy)].into());
+        count_steps(&model, "/policy/remove")
+    };
+    assert!(removals(Selector::All) > 3 * removals(Selector::Service(ServiceName::Api)).max(1));
 }
 
 fn history(seed: u64, steps: usize) -> History {

@@ -24,8 +24,15 @@ pub(crate) use nodes::join;
 use serde::{Deserialize, Serialize};
 pub(crate) use services::labelled_options;
 
+use self::bans::BanStep;
+use self::containers::ContainerStep;
+use self::networks::NetworkStep;
+use self::nodes::NodeStep;
+use self::policies::PolicyStep;
+use self::services::ServiceStep;
 use crate::dice::Dice;
-use crate::model::{Answer, Model};
+use crate::model::{Answer, Availability, Config, Model, PortMode, Service};
+use crate::tally::Tally;
 
 /// The steps of one feature.
 trait Action: Sized {
@@ -63,15 +70,15 @@ macro_rules! features {
 }
 
 features! {
-    Network(networks::NetworkStep) * 4,
-    Container(containers::ContainerStep) * 7,
-    Service(services::ServiceStep) * 4,
-    Policy(policies::PolicyStep) * 3,
-    Ban(bans::BanStep) * 3,
+    Network(NetworkStep) * 4,
+    Container(ContainerStep) * 7,
+    Service(ServiceStep) * 4,
+    Policy(PolicyStep) * 3,
+    Ban(BanStep) * 3,
     Reload(firewalls::Reload) * 2,
     Address(addresses::AddressStep) * 3,
     Manifest(manifest::Apply) * 1,
-    Node(nodes::NodeStep) * 5,
+    Node(NodeStep) * 5,
     Secret(secrets::SecretStep) * 2,
     Recovery(recovery::RecoveryStep) * 3,
     Public(public::PublicStep) * 1,
@@ -79,17 +86,39 @@ features! {
     Fault(faults::Fault) * 11,
 }
 
+impl Step {
+    /// Whether the step is likely to let more probes pass.
+    fn opens(&self, config: &Config) -> bool {
+        let is_open = |service: &Service| {
+            service.publish == Some(PortMode::Ingress) && !service.is_private && service.constraint.is_none()
+        };
+        match self {
+            Self::Service(ServiceStep::Set(name, service)) => {
+                is_open(service) && !config.services.get(name).is_some_and(is_open)
+            }
+            Self::Network(NetworkStep::Set(name, None)) => config.networks.contains_key(name),
+            Self::Policy(PolicyStep::Remove(_))
+            | Self::Ban(BanStep::Remove(_))
+            | Self::Node(NodeStep::Availability(_, Availability::Active))
+            | Self::Container(ContainerStep::Drain(_, false)) => true,
+            _ => false,
+        }
+    }
+}
+
 /// Draws steps. Each storm favours other features, so that some storms go deep where others hardly go at all.
 pub(crate) struct Generator {
     dice: Dice,
     /// Each feature stands here as often as its weight says.
     urn: Vec<Draw>,
+    /// What the model would have demanded if a burst had ended before each step.
+    so_far: Tally,
 }
 
 impl Generator {
     pub(crate) fn new(mut dice: Dice) -> Self {
         let copies = |(draw, weight): &(Draw, usize)| vec![*draw; weight * dice.pick([1, 2, 2, 4])];
-        Self { urn: FEATURES.iter().flat_map(copies).collect(), dice }
+        Self { urn: FEATURES.iter().flat_map(copies).collect(), dice, so_far: Tally::default() }
     }
 
     /// Returns the number of steps of the next burst.
@@ -97,7 +126,8 @@ impl Generator {
         7 + self.dice.below(7)
     }
 
-    /// Returns a possible step. While the cluster has no service, no backend or few containers, the step is likely to make them.
+    /// Returns a possible step. While the cluster has no service, no backend or few containers, the step is likely to make them. While
+    /// the storm would miss its floor because little passes, it is likely to open something.
     pub(crate) fn next(&mut self, model: &Model) -> Step {
         // A service counts only if some node takes its backends. Otherwise all further steps would be containers that are refused.
         let config = model.config();
@@ -105,10 +135,15 @@ impl Generator {
             model.members().any(|host| containers::accepts(config, host, service.network, Some(*name)))
         });
         let has_backend = model.present().any(|it| config.is_backend(it) == Answer::Yes);
+        let mut now = Tally::default();
+        now.count_burst(&model.healed(), []);
+        self.so_far += now;
+        let is_too_shut = now.allows_little() && self.so_far.allows_little();
         let builds = |step: &Step| match step {
             _ if !has_service => matches!(step, Step::Network(_) | Step::Service(_)),
-            Step::Container(step) => has_backend || step.leads_to_backend(model),
-            _ => has_backend && model.present().count() >= 4,
+            _ if !has_backend => matches!(step, Step::Container(step) if step.leads_to_backend(model)),
+            _ if model.present().count() < 4 => matches!(step, Step::Container(_)),
+            _ => !is_too_shut || step.opens(config),
         };
         loop {
             let draw = self.urn[self.dice.below(self.urn.len())];
