@@ -3,7 +3,7 @@
 
 use axum::Extension;
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
-use overlay_api::model::{self as api, Labels, NetworkId, Prefix, Publish, ServiceId};
+use overlay_api::model::{self as api, Labels, NetworkId, Prefix, Publish, ServiceId, ServiceOptionsChange};
 use overlay_api::{
     ApiError, BackendUpdate, ConfirmRequest, ConfirmResponse, EndpointRow, ErrorCode, IntentVersion,
     ListedService, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
@@ -13,7 +13,7 @@ use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply,
 use overlay_core::cluster::model::{LabelledFields, Node, Service};
 use overlay_core::containers::attach;
 use overlay_core::projects::wanted_backends;
-use overlay_core::services::declared::{Members, check_on_service, respell, take_over};
+use overlay_core::services::declared::{Members, check_service_labels, respell, take_over};
 use overlayd_cluster::follower::OTHER_HISTORY;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
@@ -60,7 +60,7 @@ pub(crate) async fn create(
 ) -> Result<ServiceChanged, ApiError> {
     let mut request = ServiceCreate::try_from(request)?;
     check_host_bits(&body)?;
-    accept_labels(&mut request.labels)?;
+    accept_labels(&mut request.labels, &ServiceOptionsChange::default())?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let service = CreateService {
@@ -91,7 +91,7 @@ pub(crate) async fn update(
 ) -> Result<ServiceChanged, ApiError> {
     let mut request = ServiceUpdate::try_from(request)?;
     check_host_bits(&body)?;
-    accept_labels(&mut request.labels_add)?;
+    accept_labels(&mut request.labels_add, &request.options)?;
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     let id = service.id;
@@ -229,9 +229,9 @@ fn check_host_bits(body: &[u8]) -> Result<(), ApiError> {
 }
 
 /// Gives the labels their stored spelling, and checks them.
-fn accept_labels(labels: &mut Labels) -> Result<(), ApiError> {
+fn accept_labels(labels: &mut Labels, options: &ServiceOptionsChange) -> Result<(), ApiError> {
     respell(labels);
-    let misplaced = labels.keys().try_for_each(|key| check_on_service(key));
+    let misplaced = check_service_labels(labels, options);
     misplaced.map_err(|slip| ApiError::new(ErrorCode::Invalid, slip.cause).hint(slip.hint))?;
     match LabelledFields::of_service(labels).invalid.into_iter().next() {
         Some(invalid) => Err(ApiError::new(ErrorCode::Invalid, invalid.cause).hint(invalid.hint)),

@@ -219,6 +219,20 @@ fn a_list_without_a_common_client_is_refused_unless_a_release_brings_it() {
 }
 
 #[test]
+fn a_service_takes_a_restricting_label_only_with_its_option_and_for_its_containers() {
+    let mut cluster = Cluster::new();
+    cluster.start_with(1, web("8080:80"), allow("192.0.2.7")).unwrap();
+    cluster.start_with(2, web("8080:80"), allow("192.0.2.0/24")).unwrap();
+    let wider = &cluster.0.attachments.values().last().unwrap().endpoint;
+    let ServiceChange { options, mut labels_add, .. } = restrict_to(cluster.web(), &[wider]);
+    assert!(check_service_labels(&labels_add, &options).is_err());
+    let (key, value) = Service::FOLLOWS_LABELS;
+    labels_add.insert(key.to_owned(), value.to_owned());
+    assert!(check_service_labels(&labels_add, &options).is_ok());
+    assert!(check_service_labels(&labels_add, &Default::default()).is_err());
+}
+
+#[test]
 fn a_node_that_was_not_seen_gets_its_restriction_back() {
     let mut cluster = Cluster::new();
     cluster.start_with(1, web("8080:80"), allow("10.0.0.0/8")).unwrap();

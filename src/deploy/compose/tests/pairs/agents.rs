@@ -252,6 +252,7 @@ impl Agents {
     }
 
     fn update(&mut self, shown: &Service, request: ServiceUpdate) -> Result<(), String> {
+        declared::check_service_labels(&request.labels_add, &request.options).map_err(|slip| slip.cause)?;
         // The agent drops the ports that no container declares any more, which it has not shown.
         let closed =
             self.intent().services[&shown.id].publish.iter().filter(|it| !shown.publish.contains(it));
