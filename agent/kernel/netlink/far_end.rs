@@ -79,6 +79,15 @@ pub(super) fn destination(RouteMessage { header, attributes, .. }: &RouteMessage
     IpNet::new(address, header.destination_prefix_length).ok()
 }
 
+/// The source address that a route gives the host's own packets.
+pub(super) fn preferred_source(route: &RouteMessage) -> Option<IpAddr> {
+    route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::PrefSource(RouteAddress::Inet(source)) => Some(IpAddr::from(*source)),
+        RouteAttribute::PrefSource(RouteAddress::Inet6(source)) => Some(IpAddr::from(*source)),
+        _ => None,
+    })
+}
+
 /// The gateway of a route, if it is a default route in the main table.
 pub(super) fn default_gateway(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpAddr> {
     if header.table != RouteHeader::RT_TABLE_MAIN || header.destination_prefix_length != 0 {

@@ -10,7 +10,7 @@ use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope, Route
 use overlay_core::datapath::reconcile::floating::{DesiredFloating, solicited_node_group};
 use rtnetlink::RouteMessageBuilder;
 
-use super::far_end::destination;
+use super::far_end::{destination, preferred_source};
 use super::{Netlink, to_io_error};
 
 /// The routing table that a BGP daemon reads.
@@ -58,8 +58,13 @@ impl Netlink {
         way: impl Fn(IpAddr) -> (RouteType, Option<Ipv4Addr>),
     ) -> Result<()> {
         for route in self.floating_routes(table) {
+            // The kernel keeps a route of these tables when its source is no address of the host any more.
+            let is_current = |ip| {
+                let (kind, source) = way(ip);
+                route.header.kind == kind && preferred_source(&route) == source.map(IpAddr::V4)
+            };
             match destination(&route).map(|it| it.addr()).filter(|ip| missing.contains(ip)) {
-                Some(ip) if route.header.kind == way(ip).0 => drop(missing.remove(&ip)),
+                Some(ip) if is_current(ip) => drop(missing.remove(&ip)),
                 // It is replaced.
                 Some(_) => {}
                 None => self.handle.route().del(route).execute().await.map_err(to_io_error)?,
@@ -116,4 +121,28 @@ fn group(message: &AddressMessage) -> Option<Ipv6Addr> {
         }
         _ => None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::datapath::reconcile::floating::FloatingEntry;
+
+    use super::*;
+    use crate::testing::{in_own_netns, ip};
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_route_gets_another_source_when_its_own_has_gone() {
+        in_own_netns(async || {
+            let entries = [("203.0.113.52".parse().unwrap(), FloatingEntry::default())].into();
+            let desired = DesiredFloating { entries, ..DesiredFloating::default() };
+            for source in ["10.1.0.1", "10.2.0.1"] {
+                ip(&format!("address add {source}/32 dev lo"));
+                Netlink::open().unwrap().set_floating(&desired, source.parse().ok()).await.unwrap();
+                let routes = ip("route show table local 203.0.113.52");
+                assert!(routes.lines().count() == 1 && routes.contains(source), "{routes}");
+                ip(&format!("address delete {source}/32 dev lo"));
+            }
+        });
+    }
 }

@@ -8,13 +8,13 @@ use futures_util::TryStreamExt as _;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType};
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use nix::net::if_::if_indextoname;
 use overlay_api::text::Hinted;
 use overlay_core::cluster::underlay::HeldAddress;
 use rtnetlink::RouteMessageBuilder;
 
-use super::far_end::destination;
+use super::far_end::{destination, preferred_source};
 use super::{Interfaces, Netlink, to_io_error};
 
 /// Addresses that only a default route leads to. Nothing is sent to them: they serve to ask the kernel for its default
@@ -153,13 +153,8 @@ impl Netlink {
     async fn source_to(&self, target: IpAddr) -> Result<IpAddr> {
         self.route_to(target)
             .await?
-            .into_iter()
-            .flat_map(|route| route.attributes)
-            .find_map(|attribute| match attribute {
-                RouteAttribute::PrefSource(RouteAddress::Inet(source)) => Some(source.into()),
-                RouteAttribute::PrefSource(RouteAddress::Inet6(source)) => Some(source.into()),
-                _ => None,
-            })
+            .as_ref()
+            .and_then(preferred_source)
             .context("the route has no source address")
     }
 

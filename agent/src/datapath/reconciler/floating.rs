@@ -94,7 +94,13 @@ impl FloatingIps {
         pass.record(&"write the egress IPs", kernel.data_path.set_egress_ips(&desired.egress_ips));
         self.takeovers.apply(kernel, input, pass);
         if pass.is_resync || !self.has_routes_for(desired) || self.is_screened != screens {
-            let own = kernel.host_addresses().await?.into_keys().filter(|_| screens);
+            // The node's own address comes first, because those of bridges and of exposed networks come and go.
+            let own = input
+                .underlay
+                .map(|it| it.vtep)
+                .into_iter()
+                .chain(kernel.host_addresses().await?.into_keys());
+            let own = own.filter(|ip| screens && !desired.entries.contains_key(ip));
             let mut own = own.filter_map(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None });
             let source = own.find(|ip| !ip.is_loopback() && !ip.is_link_local());
             let set = kernel.netlink.set_floating(desired, source).await;
