@@ -50,6 +50,13 @@ impl ContainerStep {
     }
 }
 
+/// Whether the managers know the container as a backend, so that a command can name it.
+pub(super) fn is_known_backend(model: &Model, container: &Container) -> bool {
+    model.is_in_touch(container.host)
+        && model.config().admits(container.host, container.network)
+        && model.config().is_backend(container) == Answer::Yes
+}
+
 /// Whether a host takes a new container.
 pub(super) fn accepts(
     config: &Config,
@@ -95,13 +102,10 @@ impl Action for ContainerStep {
                     && service.is_none_or(|name| is_in(name, network))
             }
             Self::Detach(id) => find(id).is_some_and(|container| model.is_attended(container.host)),
-            Self::Drain(id, drains) => find(id).is_some_and(|container| {
+            Self::Drain(id, drains) => {
                 config.drained.contains(&id) != drains
-                    && model.is_in_touch(container.host)
-                    && config.admits(container.host, container.network)
-                    && config.is_backend(container) == Answer::Yes
-                    && container.service.is_some_and(|name| is_in(name, container.network))
-            }),
+                    && find(id).is_some_and(|it| is_known_backend(model, it))
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{optional, replacing};
+use super::containers::is_known_backend;
 use super::networks::draw_constraint;
 use super::{Action, Cluster};
 use crate::dice::Dice;
@@ -118,8 +119,11 @@ impl Action for ServiceStep {
             && match self {
                 Self::Set(name, service) => is_possible(model.config(), *name, service),
                 Self::Remove(name) => model.config().services.contains_key(name),
-                Self::Favour(name, _) => {
-                    model.is_raised == Answer::Yes && model.config().services.contains_key(name)
+                Self::Favour(name, id) => {
+                    model.is_raised == Answer::Yes
+                        && model.present().any(|it| {
+                            (it.id, it.service) == (*id, Some(*name)) && is_known_backend(model, it)
+                        })
                 }
             }
     }
