@@ -236,3 +236,21 @@ fn the_failure_action_of_one_service_gives_no_former_image_the_data_of_another()
         assert_eq!(up(&mut model, &file(image, json!({"CRASH": "1"}), of_db)).needs_rollback, goes_back);
     }
 }
+
+#[test]
+fn a_wider_list_of_clients_holds_only_once_its_release_has_succeeded() {
+    let open_to = |clients: &str, environment: Value| {
+        let mut file = web(&environment, &json!({}));
+        file["services"]["web"]["labels"] = json!({"overlay.allow-from": clients});
+        file
+    };
+    let narrow = open_to("192.0.2.7", json!({}));
+    let mut model = deployed(&narrow);
+    let report = up(&mut model, &open_to("192.0.2.8", json!({"CRASH": "3"})));
+    assert!(!report.has_succeeded && report.faults.is_empty(), "{report:?}");
+    assert_eq!(model.outcome(), deployed(&narrow).outcome());
+    let wide = open_to("192.0.2.0/24", json!({}));
+    let report = up(&mut model, &wide);
+    assert!(report.has_succeeded && report.faults.is_empty(), "{report:?}");
+    assert_eq!(model.outcome(), deployed(&wide).outcome());
+}
