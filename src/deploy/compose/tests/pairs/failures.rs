@@ -247,7 +247,7 @@ fn a_wider_list_of_clients_holds_only_once_its_release_has_succeeded() {
     let narrow = open_to("192.0.2.7", json!({}));
     let mut model = deployed(&narrow);
     let report = up(&mut model, &open_to("192.0.2.8", json!({"CRASH": "3"})));
-    assert!(!report.has_succeeded && report.faults.is_empty(), "{report:?}");
+    assert!(matches!(&report.faults[..], [crash] if crash.contains("has exited")), "{report:?}");
     assert_eq!(model.outcome(), deployed(&narrow).outcome());
     let wide = open_to("192.0.2.0/24", json!({}));
     let report = up(&mut model, &wide);
