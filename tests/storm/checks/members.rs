@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Broken;
 use crate::model::{Answer, Host, LEVEL, LockedOut, Member};
-use crate::steps::Cluster;
+use crate::steps::{Cluster, NetworkStep, Step};
 
 /// What an ephemeral worker logs when no manager lets it return, and when one has.
 const REFUSALS: [&str; 2] = ["this worker cannot join again yet", "trust different CAs"];
@@ -106,18 +106,32 @@ fn learn_evictions(cluster: &mut Cluster<'_>, host: Host) -> Result<()> {
         return Ok(());
     }
     let endpoints = cluster.site.node(host).endpoints()?;
+    let is_reported = |cluster: &Cluster<'_>, name: &str| {
+        let findings = String::from_utf8(cluster.site.node(host).ctl_output(&["doctor"])?.stdout)?;
+        anyhow::Ok(findings.contains(&format!("{name} had ")))
+    };
+    for ((exposing, network), admits_partner) in cluster.model.config().exposed.clone() {
+        if exposing == host && !endpoints.contains(&format!("{network}/host-{host}")) {
+            ensure!(
+                is_reported(cluster, &format!("host-{host}"))?,
+                "{host} has lost {network} without a word"
+            );
+            cluster.model.change(|config| _ = config.exposed.remove(&(host, network)));
+            // As the finding's hint says.
+            Step::Network(NetworkStep::Expose { host, network, admits_partner }).run(cluster)?;
+        }
+    }
     for container in
         cluster.model.present().filter(|container| container.host == host).copied().collect::<Vec<_>>()
     {
         if !endpoints.contains(&format!("{}/{}", container.network, container.id)) {
-            let findings = String::from_utf8(cluster.site.node(host).ctl_output(&["doctor"])?.stdout)?;
             // The finding ends with the container's namespace.
             let is_logged = cluster.model.burst.rebooted.contains(&host)
                 && cluster.site.node(host).log().lines().any(|line| {
                     line.contains("given away") && line.contains(&format!("name={} ", container.id))
                 });
             ensure!(
-                is_logged || findings.contains(&format!("{} had ", container.id)),
+                is_logged || is_reported(cluster, &container.id.to_string())?,
                 "{host} has lost {} without a word",
                 container.id
             );

@@ -20,13 +20,13 @@ mod upgrade;
 
 use anyhow::Result;
 pub(crate) use cluster::Cluster;
+pub(crate) use networks::NetworkStep;
 pub(crate) use nodes::join;
 use serde::{Deserialize, Serialize};
 pub(crate) use services::labelled_options;
 
 use self::bans::BanStep;
 use self::containers::ContainerStep;
-use self::networks::NetworkStep;
 use self::nodes::NodeStep;
 use self::policies::PolicyStep;
 use self::services::ServiceStep;

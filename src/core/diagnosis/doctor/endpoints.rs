@@ -127,11 +127,19 @@ fn missing(netns: &str) -> Symptom {
 }
 
 fn evicted(network: &Network, endpoint: &Endpoint) -> Symptom {
-    let texts = [
-        "a container's address was given away while this ephemeral worker was removed",
-        &format!("that container is no longer in {}", network.name),
-        "restart the container, or attach its namespace again",
-    ];
+    let name = &network.name;
+    let texts: [&str; 3] = match endpoint.is_of_host() {
+        true => [
+            "the host's address in an exposed network was given away while this ephemeral worker was removed",
+            &format!("{name} is no longer exposed there"),
+            &format!("run `overlayctl network expose {name}` there again, with its former `--allow-from`"),
+        ],
+        false => [
+            "a container's address was given away while this ephemeral worker was removed",
+            &format!("that container is no longer in {name}"),
+            "restart the container, or attach its namespace again",
+        ],
+    };
     Symptom {
         evidence: endpoint.addresses().map(|address| format!("{} had {address}", endpoint.name)).collect(),
         ..symptom(FindingKind::EndpointEvicted, texts)

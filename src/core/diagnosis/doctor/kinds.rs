@@ -260,7 +260,7 @@ kinds! {
             "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",
             hides [EndpointUngranted];
         EndpointEvicted = "endpoint_evicted", Error,
-            "A container has lost its address while its ephemeral worker was removed.";
+            "A container or an exposed network has lost its address while its ephemeral worker was removed.";
         EndpointUngranted = "endpoint_ungranted", Warning,
             "The node that examines ignores an endpoint, because it knows no grant of the endpoint's address to its node.";
         ConstraintUnmet = "constraint_unmet", Error,
