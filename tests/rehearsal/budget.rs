@@ -37,6 +37,13 @@ impl Budget {
         longest_write: Duration::from_secs(1),
     };
 
+    /// The former release's BPF maps have another layout. A node holds new flows back while it changes them, which costs one SYN.
+    pub(crate) const OTHER_LAYOUT: Self = Self {
+        longest_wait: Duration::from_millis(1500),
+        longest_write: Duration::from_millis(1500),
+        ..Self::NOTHING
+    };
+
     /// What servers cost that stop. They reset the connections that wait in their queues, and close their long ones. A SYN that
     /// meets a closed socket is repeated up to twice: after one second and after three.
     pub(crate) const STOPS: Self = Self {

@@ -54,9 +54,9 @@ static ACTS: [Act; 10] = [
 
 static UPGRADES: &[Step] = &[
     step("install", &FORMER, Budget::NOTHING, upgrade::installed),
-    step("upgrade-one", &FORMER, Budget::NOTHING, upgrade::one),
-    step("roll-back", &FORMER, Budget::NOTHING, upgrade::roll_back),
-    step("upgrade-all", &FORMER, Budget::NOTHING, upgrade::all),
+    step("upgrade-one", &FORMER, Budget::OTHER_LAYOUT, upgrade::one),
+    step("roll-back", &FORMER, Budget::OTHER_LAYOUT, upgrade::roll_back),
+    step("upgrade-all", &FORMER, Budget::OTHER_LAYOUT, upgrade::all),
     step("backup", &UPGRADED, Budget::NOTHING, backup::on_each_manager),
     step("redeploy", &FORMER, Budget::STOPS, upgrade::redeploy),
 ];
