@@ -56,6 +56,10 @@ impl Budget {
     /// Servers that are drained before they stop close only their long connections.
     pub(crate) const DRAINED: Self = Self { ended_connections: usize::MAX, ..Self::NOTHING };
 
+    /// An upgrade and a drain in one step.
+    pub(crate) const UPGRADED_AND_DRAINED: Self =
+        Self { ended_connections: usize::MAX, ..Self::OTHER_LAYOUT };
+
     /// A drain runs out while nobody stops its server, so the nodes end the long connections.
     pub(crate) const DRAIN_RUNS_OUT: Self = Self { broken_connections: usize::MAX, ..Self::DRAINED };
 

@@ -48,7 +48,10 @@ static ACTS: [Act; 10] = [
     Act { name: "encryption", steps: ENCRYPTION },
     Act { name: "encrypted-upgrades", steps: ENCRYPTED_UPGRADES },
     Act { name: "project-upgrades", steps: PROJECT_UPGRADES },
-    Act { name: "level", steps: &[step("raise-level", &FORMER_PROJECT, Budget::DRAINED, level::raise)] },
+    Act {
+        name: "level",
+        steps: &[step("raise-level", &FORMER_PROJECT, Budget::UPGRADED_AND_DRAINED, level::raise)],
+    },
     Act { name: "policies", steps: POLICIES },
 ];
 
@@ -105,16 +108,16 @@ static ENCRYPTION: &[Step] = &[
 ];
 
 static ENCRYPTED_UPGRADES: &[Step] = &[
-    step("upgrade-two-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::two),
-    step("roll-back-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::roll_back),
-    step("upgrade-all-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::all),
+    step("upgrade-two-encrypted", &FORMER_ENCRYPTED, Budget::OTHER_LAYOUT, encrypted_upgrade::two),
+    step("roll-back-encrypted", &FORMER_ENCRYPTED, Budget::OTHER_LAYOUT, encrypted_upgrade::roll_back),
+    step("upgrade-all-encrypted", &FORMER_ENCRYPTED, Budget::OTHER_LAYOUT, encrypted_upgrade::all),
 ];
 
 static PROJECT_UPGRADES: &[Step] = &[
-    step("upgrade-project", &FORMER_PROJECT, Budget::NOTHING, project_upgrade::all),
+    step("upgrade-project", &FORMER_PROJECT, Budget::OTHER_LAYOUT, project_upgrade::all),
     step("drain-project", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::drain),
     step("former-client", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::former_client),
-    step("roll-back-project", &FORMER_PROJECT, Budget::NOTHING, project_upgrade::roll_back),
+    step("roll-back-project", &FORMER_PROJECT, Budget::OTHER_LAYOUT, project_upgrade::roll_back),
     step("redeploy-project", &FORMER_PROJECT, Budget::DRAINED, project_upgrade::redeploy),
     step("power-off-project", &FORMER_PROJECT, Budget::FAILURE, project_upgrade::power_off),
 ];
