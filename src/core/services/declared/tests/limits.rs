@@ -223,7 +223,7 @@ fn a_service_takes_a_restricting_label_only_with_its_option_and_for_its_containe
     let mut cluster = Cluster::new();
     cluster.start_with(1, web("8080:80"), allow("192.0.2.7")).unwrap();
     cluster.start_with(2, web("8080:80"), allow("192.0.2.0/24")).unwrap();
-    let wider = &cluster.0.attachments.values().last().unwrap().endpoint;
+    let wider = &cluster.0.attachments.values().next_back().unwrap().endpoint;
     let ServiceChange { options, mut labels_add, .. } = restrict_to(cluster.web(), &[wider]);
     assert!(check_service_labels(&labels_add, &options).is_err());
     let (key, value) = Service::FOLLOWS_LABELS;
