@@ -19,8 +19,9 @@ use crate::node::state::{AgentState, MemberHandle};
 /// How many nodes a message names.
 const MAX_NAMES: usize = 10;
 
-/// What this node's firewall does to these ports.
-pub(crate) async fn of_this_node(ports: Vec<Publish>) -> Result<Vec<ShutPort>> {
+/// What this node's firewall does to these ports. One on loopback has no clients outside.
+pub(crate) async fn of_this_node(mut ports: Vec<Publish>) -> Result<Vec<ShutPort>> {
+    ports.retain(|port| !port.address().is_some_and(|address| address.is_loopback()));
     let outside = Netlink::open()?.default_devices().await;
     tokio::task::spawn_blocking(move || firewall::shut_ports(&ports, &outside)).await?
 }
@@ -44,8 +45,7 @@ pub(crate) fn judged_ports(state: &AgentState) -> Vec<(Option<Name>, Publish)> {
     let of_services =
         open_ports(&intent, state).into_iter().filter(|(it, _)| it.options.firewall == Firewall::Obey);
     let of_containers = state.attachments.values().flat_map(|it| &it.ports).map(|port| (None, *port));
-    let all = of_services.map(|(service, port)| (Some(service.name.clone()), port)).chain(of_containers);
-    all.filter(|(_, port)| !port.address().is_some_and(|address| address.is_loopback())).collect()
+    of_services.map(|(service, port)| (Some(service.name.clone()), port)).chain(of_containers).collect()
 }
 
 /// As [`review`], for those ports that the `commands` open and leave to the firewalls. Commands that raise the level must pass

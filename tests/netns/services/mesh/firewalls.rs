@@ -303,6 +303,11 @@ fn commands_tell_which_family_a_firewall_drops() {
         drop_family("ipv4")?;
         let warnings = publish(node)?;
         ensure!(warnings.contains("drops all IPv4 clients of 9090/tcp"), "{warnings}");
+        deny_by_default(lab, node, "")?;
+        let warnings =
+            node.ctl_stderr(&["service", "create", "db", "--network=blue", "--publish=127.0.0.1:5432:80"])?;
+        ensure!(warnings.is_empty(), "{warnings}");
+        load_nftables(lab, node, "delete table inet filter")?;
         let _backend = attach_backend(lab, node, "web", "a", "1")?;
         let over_ipv6 = [(Protocol::Tcp, SocketAddr::new(node.address(true), PORT))];
         wait_for_backends(&external, &over_ipv6, &["a"])?;
