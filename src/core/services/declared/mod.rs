@@ -40,11 +40,8 @@ pub use identity::check_identity;
 pub use ignored::{ignored, used_from_image};
 pub use labels::{ContainerLabels, Declared, is_declared};
 pub use members::Members;
-pub use operator::{OPERATORS_NETWORKS, check_obeyed, is_disposable, take_over};
-pub use options::{
-    OPTION_LABELS, OptionLabel, check_service_labels, keep_chosen, named_options, wanted_options,
-    without_chosen,
-};
+pub use operator::{OPERATORS_NETWORKS, check_obeyed, check_service_labels, is_disposable, take_over};
+pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, named_options, wanted_options, without_chosen};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
 pub use restrictions::{NOBODY, in_both, restrict_to};
 pub use spelling::{

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Labels, Level, NetworkId, ServiceOptions};
+use overlay_api::model::{Labels, Level, NetworkId, ServiceOptions, ServiceOptionsChange};
 use overlay_api::text::{Hinted, items};
 
 use super::members::Members;
-use super::options::{OPTION_LABELS, OptionLabel, chosen_options, read_options, without_chosen};
+use super::options::{OPTION_LABELS, OptionLabel, chosen_options, labels_of, read_options, without_chosen};
 use super::restrictions::narrowed;
-use super::spelling::LIMITS;
+use super::spelling::{LIMITS, check_on_service};
 use crate::cluster::intent::{Intent, IntentError, ServiceChange};
 use crate::cluster::model::Service;
 
@@ -66,6 +66,19 @@ pub fn take_over(
         change.labels_add.extend(record.filter(|_| !is_of_labels).map(|value| (label.record(), value)));
     }
     Ok(())
+}
+
+/// Refuses the `labels` for a service that would restrict nothing. A client that chooses `options` for the containers adds their labels.
+///
+/// # Errors
+/// As [`check_on_service`].
+pub fn check_service_labels(labels: &Labels, options: &ServiceOptionsChange) -> Result<(), Hinted> {
+    let chosen = labels_of(&ServiceOptions::default().with(options.clone()));
+    let is_choice = |key, value| Service::marks_as_following(labels) && chosen.get(key) == Some(value);
+    labels
+        .iter()
+        .filter(|(key, value)| !is_choice(*key, *value))
+        .try_for_each(|(key, _)| check_on_service(key))
 }
 
 /// Checks that a service can obey the restrictions of a container.

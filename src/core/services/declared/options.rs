@@ -7,9 +7,7 @@ use std::ops::Deref;
 use std::sync::LazyLock;
 
 use overlay_api::model::{Labels, ServiceDeclaration, ServiceOption, ServiceOptions, ServiceOptionsChange};
-use overlay_api::text::Hinted;
 
-use super::spelling::check_on_service;
 use crate::cluster::intent::ServiceChange;
 use crate::cluster::model::{LabelledFields, Service};
 
@@ -115,19 +113,6 @@ fn change_of(
         change.labels_add.extend(label.value(wanted).map(|value| (label.key.to_owned(), value)));
     }
     change
-}
-
-/// Refuses the `labels` for a service that would restrict nothing. A client that chooses `options` for the containers adds their labels.
-///
-/// # Errors
-/// As [`check_on_service`].
-pub fn check_service_labels(labels: &Labels, options: &ServiceOptionsChange) -> Result<(), Hinted> {
-    let chosen = labels_of(&ServiceOptions::default().with(options.clone()));
-    let is_choice = |key, value| Service::marks_as_following(labels) && chosen.get(key) == Some(value);
-    labels
-        .iter()
-        .filter(|(key, value)| !is_choice(*key, *value))
-        .try_for_each(|(key, _)| check_on_service(key))
 }
 
 /// The change that sets those of the `options` whose keys a manifest has.
