@@ -18,6 +18,7 @@ use tokio::task::spawn_blocking;
 
 use super::Netlink;
 use super::exchange::Exchange;
+use super::far_end::preferred_source;
 use crate::solicitation::{PAUSE, Solicitation, own_macs};
 
 /// The pause between the questions while a floating address fails over.
@@ -196,16 +197,18 @@ impl Hop {
         };
         let mut device = None;
         let mut router = None;
-        let mut source = None;
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => device = Some(*index),
                 RouteAttribute::Gateway(address) => router = ip(address),
-                RouteAttribute::PrefSource(address) => source = ip(address),
                 _ => {}
             }
         }
-        Some(Self { device: device.filter(|_| route.header.kind == RouteType::Unicast)?, router, source })
+        Some(Self {
+            device: device.filter(|_| route.header.kind == RouteType::Unicast)?,
+            router,
+            source: preferred_source(route),
+        })
     }
 }
 
