@@ -26,7 +26,7 @@ use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::activation::would_start_docker;
-use super::{DRIVER, SOCKET, STATUS_CALL};
+use super::{DRIVER, SOCKET, STATUS_CALL, UPDATE_CALL};
 
 /// Docker waits without limit for a driver, and holds locks meanwhile. After a boot, though, it starts containers before the agent is
 /// ready, and does not try again.
@@ -38,6 +38,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long `status` waits for the driver.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the creation of a network waits for Docker.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The socket of dockerd.
 pub const DOCKERD: &str = "/run/docker.sock";
@@ -360,12 +362,19 @@ pub async fn is_answering(limit: Duration) -> bool {
 /// What the network driver says about this host's Docker, if there is one.
 pub async fn status() -> Option<DockerStatus> {
     Dockerd::find()?;
+    Some(call_driver(STATUS_CALL, DRIVER_TIMEOUT).await.unwrap_or(DockerStatus::NoDriver))
+}
+
+/// Waits until this host's Docker, if it runs, has the cluster's networks. [`status`] tells why it lacks one.
+pub async fn update_networks() {
+    call_driver::<()>(UPDATE_CALL, UPDATE_TIMEOUT).await;
+}
+
+async fn call_driver<A: DeserializeOwned>(call: &str, limit: Duration) -> Option<A> {
     let driver =
         Server { socket: Arc::new(on_host(SOCKET)), name: "the driver", hint: "", is_stopped: || false };
-    let path = format!("/{STATUS_CALL}");
-    let answer =
-        timeout_at(Instant::now() + DRIVER_TIMEOUT, driver.exchange(&Method::POST, &path, &())).await;
-    Some(answer.ok().and_then(Result::ok).unwrap_or(DockerStatus::NoDriver))
+    let path = format!("/{call}");
+    timeout_at(Instant::now() + limit, driver.exchange(&Method::POST, &path, &())).await.ok()?.ok()
 }
 
 /// The path of a socket of the host, also if this program runs in a container.

@@ -16,6 +16,7 @@ use overlay_core::containers::{docker_ports, life};
 use overlayd_kernel::netns;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use super::api::{Agent, Dockerd, is_transient};
@@ -37,6 +38,7 @@ pub(crate) struct Driver {
     pub(crate) dockerd: Dockerd,
     pub(crate) removals: Removals,
     pub(crate) memory: Mutex<Memory>,
+    pub(crate) has_waiters: Notify,
     follower: Arc<Follower>,
 }
 
@@ -47,6 +49,8 @@ pub(crate) struct Memory {
     pub(crate) status: Option<DockerStatus>,
     /// The cluster's networks by Docker's ids.
     pub(crate) networks: BTreeMap<String, NetworkId>,
+    /// The next update of these networks drops them when it has ended.
+    pub(crate) waiters: Vec<oneshot::Sender<()>>,
     /// Whether no start has failed for lack of the agent since [`restarts::resume`] has run.
     pub(crate) has_resumed: bool,
     /// The option of the cluster with which the running containers were last described.
@@ -76,7 +80,18 @@ impl Memory {
 
 impl Driver {
     pub(crate) fn new(agent: Agent, dockerd: Dockerd, follower: Arc<Follower>) -> Self {
-        Self { agent, dockerd, removals: Removals::default(), memory: Mutex::default(), follower }
+        let (removals, memory, has_waiters) = Default::default();
+        Self { agent, dockerd, removals, memory, has_waiters, follower }
+    }
+
+    /// Has Docker's networks updated at once, and waits for that, unless Docker is stopped or starting.
+    pub(crate) async fn update_networks(&self) {
+        if self.follower.hears_docker() {
+            let (waiter, updated) = oneshot::channel();
+            self.memory.lock().waiters.push(waiter);
+            self.has_waiters.notify_one();
+            drop(updated.await);
+        }
     }
 
     pub(crate) fn status(&self) -> DockerStatus {

@@ -76,7 +76,7 @@ use api::{Dockerd, is_transient};
 use driver::Driver;
 use follower::Follower;
 
-pub use api::{Agent, DOCKERD, is_answering, is_installed, status};
+pub use api::{Agent, DOCKERD, is_answering, is_installed, status, update_networks};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, identity_labels, inspect, running_containers};
 pub use removal::containers_in;
@@ -119,6 +119,9 @@ const SOCKET: &str = "/run/docker/plugins/overlayd.sock";
 
 /// The call by which the agent asks the driver for its status.
 const STATUS_CALL: &str = "Overlay.Status";
+
+/// The call by which the agent waits until Docker has the networks that the agent knows now.
+const UPDATE_CALL: &str = "Overlay.UpdateNetworks";
 
 /// The first descriptor that systemd hands over (sd_listen_fds(3)).
 const FIRST_DESCRIPTOR: i32 = 3;
@@ -192,6 +195,10 @@ async fn dispatch(State(driver): State<Arc<Driver>>, uri: axum::http::Uri, body:
         // A container that stops keeps its addresses, and a start that fails has given them back.
         "IpamDriver.ReleaseAddress" | "IpamDriver.ReleasePool" => Ok(json!({})),
         STATUS_CALL => Ok(json!(driver.status())),
+        UPDATE_CALL => {
+            driver.update_networks().await;
+            Ok(Value::Null)
+        }
         _ => return StatusCode::NOT_FOUND.into_response(),
     };
     answer(result.unwrap_or_else(|error| {

@@ -9,7 +9,7 @@ use overlay_api::DockerStatus;
 use overlay_api::model::{IFNAME_PREFIX_OPTION, Name, Network, NetworkId};
 use overlay_api::text::Hinted;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::api::{Agent, DockerNetwork, Dockerd};
@@ -25,6 +25,7 @@ type Present = BTreeMap<String, NetworkId>;
 /// Runs forever.
 pub(crate) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) {
     loop {
+        let waiters = std::mem::take(&mut driver.memory.lock().waiters);
         pass_removals_on(&agent, &driver).await;
         let status = match update(&agent, &dockerd, &driver).await {
             Ok(()) => DockerStatus::Ready,
@@ -34,7 +35,8 @@ pub(crate) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) 
             warn!(error, "cannot update Docker's networks");
         }
         driver.memory.lock().status = Some(status);
-        sleep(INTERVAL).await;
+        drop(waiters);
+        drop(timeout(INTERVAL, driver.has_waiters.notified()).await);
     }
 }
 

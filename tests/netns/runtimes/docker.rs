@@ -266,6 +266,22 @@ fn a_container_in_two_networks_has_its_names_and_service_in_both() {
     });
 }
 
+/// As in a script.
+#[test]
+fn a_container_starts_right_after_its_network_was_created() {
+    Lab::run(Topology::of(1), |lab| {
+        let machines @ [host] = &Machine::cluster::<1>(lab, System::Sid)?;
+        host.run("overlayctl network create mynet")?;
+        wait_for_network(machines, "mynet")?;
+        for name in ["a", "b", "c", "d", "e"] {
+            host.run(&format!(
+                "overlayctl network create {name}; docker run --rm --network {name} busybox true"
+            ))?;
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn a_name_that_docker_uses_already_does_not_keep_other_networks_away() {
     on_three_hosts(|_, [n1, ..]| {

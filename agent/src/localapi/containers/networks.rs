@@ -42,6 +42,7 @@ pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Resu
     };
     let network = network_in(propose_with_subnet(&member, &asked).await?)?;
     consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
+    overlayd_docker::update_networks().await;
     Ok(view(network))
 }
 
