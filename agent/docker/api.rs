@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long `status` waits for the driver.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the creation of a network waits for Docker.
+/// How long a command that adds or takes networks waits for Docker.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The socket of dockerd.

@@ -135,10 +135,10 @@ pub async fn run(config: &Config) -> Result<()> {
     let agent = Agent::new(&config.socket);
     let dockerd = Dockerd::new();
     let follower = Follower::new(agent.clone(), dockerd.clone());
-    let driver = Arc::new(Driver::new(agent.clone(), dockerd.clone(), Arc::clone(&follower)));
+    let driver = Arc::new(Driver::new(agent, dockerd, Arc::clone(&follower)));
     info!(socket = SOCKET, "serving Docker");
     tasks::spawn("Docker events", follow(follower));
-    tasks::spawn("Docker networks", networks::follow(agent, dockerd, Arc::clone(&driver)));
+    tasks::spawn("Docker networks", networks::follow(Arc::clone(&driver)));
     axum::serve(listener, router(driver)).await.context("serving Docker")
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::api::{Agent, DockerNetwork, Dockerd};
+use super::api::{DockerNetwork, Dockerd};
 use super::driver::Driver;
 use super::{DRIVER, NETWORK_OPTION, containers, removal, restarts};
 
@@ -23,11 +23,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 type Present = BTreeMap<String, NetworkId>;
 
 /// Runs forever.
-pub(crate) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) {
+pub(crate) async fn follow(driver: Arc<Driver>) {
     loop {
         let waiters = std::mem::take(&mut driver.memory.lock().waiters);
-        pass_removals_on(&agent, &driver).await;
-        let status = match update(&agent, &dockerd, &driver).await {
+        pass_removals_on(&driver).await;
+        let status = match update(&driver).await {
             Ok(()) => DockerStatus::Ready,
             Err(error) => DockerStatus::Incomplete(format!("{error:#}")),
         };
@@ -41,12 +41,12 @@ pub(crate) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) 
 }
 
 /// Removes the networks from the cluster that users have removed from Docker, unless anything may still need them.
-async fn pass_removals_on(agent: &Agent, driver: &Driver) {
+async fn pass_removals_on(driver: &Driver) {
     for network in driver.removals.take().await {
         // Containers that were removed just before must not keep the network in use.
         let removed = async {
             driver.sweep().await?;
-            agent.remove_unused_network(network).await
+            driver.agent.remove_unused_network(network).await
         };
         match removed.await {
             Ok(()) => info!(%network, "a user has removed the network by Docker"),
@@ -56,7 +56,8 @@ async fn pass_removals_on(agent: &Agent, driver: &Driver) {
 }
 
 /// One network that fails does not keep the others away. Returns the first error.
-async fn update(agent: &Agent, dockerd: &Dockerd, driver: &Driver) -> Result<()> {
+async fn update(driver: &Driver) -> Result<()> {
+    let Driver { agent, dockerd, .. } = driver;
     let wanted = agent.networks().await?;
     let (mut present, outdated) = list(dockerd, &wanted).await?;
     driver.memory.lock().networks.clone_from(&present);
@@ -77,7 +78,7 @@ async fn update(agent: &Agent, dockerd: &Dockerd, driver: &Driver) -> Result<()>
         result = result.and(removed.context("cannot remove a network that the cluster has no more"));
     }
     for network in wanted.iter().filter(|network| !present.values().any(|id| *id == network.id)) {
-        let (name, created) = (&network.name, create(dockerd, driver, network).await);
+        let (name, created) = (&network.name, create(driver, network).await);
         let created = created.inspect(|()| info!(network = %name, "Docker has the network now"));
         result = result.and(created.map_err(|error| {
             let hint = format!(
@@ -126,13 +127,13 @@ async fn remove_if_unused(driver: &Driver, docker: &str, network: &Network) -> R
     Ok(driver.dockerd.remove_network(docker).await.is_ok())
 }
 
-async fn create(dockerd: &Dockerd, driver: &Driver, network: &Network) -> Result<()> {
-    let created: DockerNetwork = dockerd.create_network(&creation(network)).await?;
+async fn create(driver: &Driver, network: &Network) -> Result<()> {
+    let created: DockerNetwork = driver.dockerd.create_network(&creation(network)).await?;
     driver.removals.watch(&created.id, network.id).await;
     let rows = driver.agent.endpoints().await?;
     let reserved = rows.iter().filter(|row| row.is_reserved() && row.endpoint.network == network.id);
     for container in reserved.filter_map(containers::joined) {
-        if let Err(error) = reconnect(dockerd, container, &network.name, &created.id).await {
+        if let Err(error) = reconnect(&driver.dockerd, container, &network.name, &created.id).await {
             warn!(container, error = format!("{error:#}"), "cannot connect the stopped container again");
         }
     }

@@ -268,16 +268,20 @@ fn a_container_in_two_networks_has_its_names_and_service_in_both() {
 
 /// As in a script.
 #[test]
-fn a_container_starts_right_after_its_network_was_created() {
+fn docker_is_up_to_date_when_a_command_returns() {
     Lab::run(Topology::of(1), |lab| {
         let machines @ [host] = &Machine::cluster::<1>(lab, System::Sid)?;
         host.run("overlayctl network create mynet")?;
         wait_for_network(machines, "mynet")?;
         for name in ["a", "b", "c", "d", "e"] {
             host.run(&format!(
-                "overlayctl network create {name}; docker run --rm --network {name} busybox true"
+                "overlayctl network create {name}; docker run --rm --network {name} busybox true
+                echo 'networks: {{{name}2: {{}}}}' >cluster.yaml
+                overlayctl apply -f cluster.yaml; docker run --rm --network {name}2 busybox true"
             ))?;
         }
+        let left = host.run("overlayctl cluster leave --force; docker network ls")?;
+        ensure!(!left.contains("overlayd"), "{left}");
         Ok(())
     });
 }

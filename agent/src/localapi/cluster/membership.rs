@@ -178,6 +178,8 @@ pub(crate) async fn leave(
         outcome.clone()?;
     }
     context.ask(Request::Leave).await?;
+    // The next step of a script may stop the driver.
+    overlayd_docker::update_networks().await;
     let still_listed = outcome.err().map(|error| error.to_string());
     Ok(ClusterLeft { node, still_listed, only_locally: false })
 }

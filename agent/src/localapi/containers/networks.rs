@@ -41,9 +41,14 @@ pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Resu
         labels: request.labels,
     };
     let network = network_in(propose_with_subnet(&member, &asked).await?)?;
-    consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
-    overlayd_docker::update_networks().await;
+    wait_until_usable(&member, network.id).await;
     Ok(view(network))
+}
+
+/// Waits until a container of this host can start in a new network, or until a timeout.
+pub(crate) async fn wait_until_usable(member: &MemberHandle, network: NetworkId) {
+    consistency::wait_for_intent(member, |intent| intent.networks.contains_key(&network)).await;
+    overlayd_docker::update_networks().await;
 }
 
 fn view(network: Network) -> NetworkBody {

@@ -52,6 +52,7 @@ pub(crate) async fn apply(
         let former = touched.filter_map(|name| before.policies.get(name));
         let versions = Vec::from_iter(former.chain(&manifest.policies).cloned());
         if changed && !dry_run {
+            let created = batch.create_networks.last().map(|network| network.id);
             match member.log.propose(Command::Batch(batch)).await {
                 // The next plan finds the work done, or names the line that is in conflict now.
                 Err(ProposeError::Refused(_)) if attempt < ATTEMPTS => {
@@ -65,6 +66,9 @@ pub(crate) async fn apply(
                     }
                 }
                 outcome => drop(outcome?),
+            }
+            if let Some(network) = created {
+                networks::wait_until_usable(&member, network).await;
             }
         }
         if !manifest.policies.is_empty() {
