@@ -203,8 +203,8 @@ impl Container {
 
     /// Returns the symptom of stalled connections, unless the other end was a container that is gone.
     fn of_stalled(&self, scene: &Scene<'_>, stalled: &Stalled, reach: Option<&Reach>) -> Option<Symptom> {
-        let Stalled { conversation: Conversation { side, peer, port }, loss, count, is_sender, is_certain } =
-            *stalled;
+        let Stalled { conversation, loss, count, is_sender, is_certain } = *stalled;
+        let Conversation { side, peer, port, .. } = conversation;
         let (other, peers) = match side {
             Side::Inside => {
                 self.inside(scene, peer).map(|(name, peers)| (format!("{name} on port {port}"), peers))?

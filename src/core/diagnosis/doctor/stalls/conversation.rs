@@ -36,6 +36,8 @@ pub(super) struct Conversation {
     pub(super) side: Side,
     pub(super) peer: IpAddr,
     pub(super) port: u16,
+    /// A policy or a firewall may admit the connections of one direction only.
+    pub(super) is_incoming: bool,
 }
 
 /// The kind of data that is lost.
@@ -178,7 +180,7 @@ impl Sockets<'_> {
     pub(super) fn resets(&self, conversation: Conversation) -> Option<Stalled> {
         let served_at = self.all.iter().filter(|it| it.acked > 1).map(|it| it.at(it.since_sent)).max();
         let counts = |socket: &&&TcpSocket| {
-            is_reset(socket) && conversation.port == socket.other.port() && served_at < Some(socket.seen_at)
+            is_reset(socket) && !conversation.is_incoming && served_at < Some(socket.seen_at)
         };
         let count = self.all.iter().filter(counts).count();
         let is_fault = count >= MIN_AFFECTED

@@ -63,7 +63,7 @@ impl Transfers {
             false => Side::OutsideServer,
         };
         let port = if is_incoming { socket.own.port() } else { socket.other.port() };
-        kept.insert(socket.id, (Conversation { side, peer, port }, *socket));
+        kept.insert(socket.id, (Conversation { side, peer, port, is_incoming }, *socket));
     }
 
     /// Ends a look, and keeps only the sockets that prove a working path. Stalled sockets outlast their fault, so without that
@@ -78,10 +78,7 @@ impl Transfers {
 
     pub(super) fn is_suspect(&self, now: Duration) -> bool {
         self.are_many(|it| it.stalled_for.max(it.since_heard) < RECENT / 4, now)
-            || self
-                .well
-                .values()
-                .any(|(conversation, it)| is_reset(it) && conversation.port == it.other.port())
+            || self.well.values().any(|(conversation, it)| is_reset(it) && !conversation.is_incoming)
             || !self.stalled(&BTreeMap::new(), |_| false, now).is_empty()
     }
 

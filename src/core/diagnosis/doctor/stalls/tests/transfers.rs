@@ -99,6 +99,20 @@ fn small_requests_stall_only_if_their_server_is_still_there() {
     }
 }
 
+/// A policy has cut the connection, and still admits those that the other end opens to the same port.
+#[test]
+fn connections_in_the_other_direction_tell_nothing_of_a_stall() {
+    let mut case = Case::new();
+    let [stalled_for, since_heard] = [ms(40_000); 2];
+    let cut = TcpSocket { acked: 1 << 20, timeouts: 7, stalled_for, since_heard, ..case.download() };
+    let to_peer = |socket| TcpSocket { other: (PEER, 80).into(), ..to(PEER, socket) };
+    case.see(1, to_peer(cut));
+    case.see(1, TcpSocket { other: (PEER, 40_000).into(), ..case.answered(0) });
+    assert_eq!(case.found(), "");
+    case.see(1, to_peer(case.answered(0)));
+    assert_eq!(case.found(), "Warning: large packets between containers are lost");
+}
+
 #[test]
 fn connections_to_a_container_that_is_gone_are_no_fault() {
     for (server, expected) in
