@@ -118,6 +118,12 @@ fn check_holders(site: &Site<'_>, model: &Model) -> Result<()> {
                     "the hook has led to {next_hop:?}, but the cluster names {holders:?}"
                 );
             }
+            // Every node serves what a router still sends to it, so the router has to ask again.
+            Floating::Arp if holders.is_empty() => {
+                for ip in address.addresses().texts() {
+                    site.external.router().ip(&format!("neigh flush to {ip}"))?;
+                }
+            }
             // After a partition, the router may know the other side's holder until the next announcement.
             Floating::Arp => {
                 let known = site

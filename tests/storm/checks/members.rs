@@ -10,8 +10,10 @@ use crate::model::{Answer, Host, LEVEL, LockedOut, Member};
 use crate::steps::{Cluster, NetworkStep, Step};
 
 /// What an ephemeral worker logs when no manager lets it return, and when one has.
-const REFUSALS: [&str; 2] = ["this worker cannot join again yet", "trust different CAs"];
+const REFUSED: &str = "this worker cannot join again yet";
 const RETURNED: &str = "this ephemeral worker had been removed, and has joined again";
+/// What its status says when it cannot even ask.
+const DISTRUSTED: &str = "trust different CAs";
 
 /// Checks that all members are ready, agree, and are as the operator has left them.
 pub(super) fn check(cluster: &mut Cluster<'_>) -> Result<()> {
@@ -82,8 +84,11 @@ fn learn_lockout(cluster: &mut Cluster<'_>, host: Host, is_listed: bool) -> Resu
     } else if model.may_have_expired(host) && (model.has_new_token || model.burst.has_new_trust) {
         let log = site.node(host).log();
         let needs_only_token = !model.burst.has_new_trust;
-        let last_refusal = REFUSALS.iter().filter_map(|refusal| log.rfind(refusal)).max();
-        ensure!(last_refusal > log.rfind(RETURNED), "{host} has not tried to return yet");
+        let is_distrusted = site.node(host).status()?.waiting_for.iter().any(|it| it.contains(DISTRUSTED));
+        ensure!(
+            is_distrusted || log.rfind(REFUSED) > log.rfind(RETURNED),
+            "{host} has not tried to return yet"
+        );
         model.locked_out.insert(host, LockedOut { member: model.config().members[&host], needs_only_token });
         model.change(|config| _ = config.members.remove(&host));
     }
