@@ -112,9 +112,9 @@ impl Bans {
                 } else {
                     view.changed_nodes(&seen)
                 };
-                let others = nodes.iter().copied().filter(|node| *node != member.node);
+                let now = clock::unix_seconds();
                 is_stored &= !self.change(|sources| {
-                    Arc::make_mut(&mut sources.local).follow(others, &intent, &view, clock::unix_seconds())
+                    Arc::make_mut(&mut sources.local).follow(member.node, &nodes, &intent, &view, now)
                         | sources.hosts.follow(&nodes, &intent, &view)
                 });
                 seen = view;

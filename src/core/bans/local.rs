@@ -53,20 +53,15 @@ impl LocalBans {
         all.filter(move |(node, ban)| !ban.has_ended(now) && !intent.has_lifted(*node, ban))
     }
 
-    /// Takes what these other nodes announce now, and returns whether anything has changed. A node that announces nothing keeps its
-    /// bans until they end, as long as it is a member.
-    pub fn follow(
-        &mut self,
-        nodes: impl Iterator<Item = NodeId>,
-        intent: &Intent,
-        view: &View,
-        now: u64,
-    ) -> bool {
+    /// Takes what these nodes announce now, and returns whether anything has changed. A node that announces nothing keeps its bans
+    /// until they end, as long as it is a member. Those of `me` stay: a worker that returns after its expiry catches up with the
+    /// intent change by change, so for a moment it is no member there.
+    pub fn follow(&mut self, me: NodeId, nodes: &[NodeId], intent: &Intent, view: &View, now: u64) -> bool {
         let before = self.0.len();
-        self.0.retain(|node, _| intent.nodes.contains_key(node));
+        self.0.retain(|node, _| *node == me || intent.nodes.contains_key(node));
         let mut is_changed = self.0.len() != before;
         let addresses = std::cell::LazyCell::new(|| intent.nodes.values().map(|node| node.addr).collect());
-        for node in nodes.filter(|node| intent.nodes.contains_key(node)) {
+        for &node in nodes.iter().filter(|node| **node != me && intent.nodes.contains_key(node)) {
             let Some(fact) = view.node(node) else { continue };
             let accepted =
                 fact.bans.iter().filter_map(|ban| accept(ban, node, intent, &addresses, now)).collect();

@@ -217,8 +217,20 @@ fn nodes_ignore_what_a_worker_may_not_ban() {
         ban("192.0.2.0/24", &["web"], end),
     ]);
     let mut local = LocalBans::default();
-    assert!(local.follow([node_id(2)].into_iter(), &intent, &view, NOW));
+    assert!(local.follow(node_id(1), &[node_id(2)], &intent, &view, NOW));
     assert_eq!(local.of(node_id(2)), [ban("203.0.113.1", &["web"], end)]);
+}
+
+#[test]
+fn a_worker_that_returns_keeps_its_bans_while_it_catches_up_with_its_own_expiry() {
+    let (me, intent, mut local) = (node_id(2), intent(), LocalBans::default());
+    local.set(me, vec![ban("203.0.113.7", &["web"], Some(NOW + 600))]);
+    let mut expired = intent.clone();
+    expired.nodes.remove(&me);
+    for intent in [&expired, &intent] {
+        assert!(!local.follow(me, &[me], intent, &announced(Vec::new()), NOW));
+    }
+    assert_eq!(local.in_force(&intent, NOW).count(), 1);
 }
 
 #[test]
@@ -227,7 +239,7 @@ fn a_workers_ban_outlasts_its_absence_and_ends_when_a_manager_says_so() {
         (intent(), LocalBans::default(), ban("203.0.113.7", &["web"], Some(NOW + 600)));
     let view = announced(vec![made]);
     let count = |local: &mut LocalBans, intent: &Intent, view: &View, now| {
-        local.follow([node_id(2)].into_iter(), intent, view, now);
+        local.follow(node_id(1), &[node_id(2)], intent, view, now);
         local.in_force(intent, now).count()
     };
     assert_eq!(count(&mut local, &intent, &view, NOW), 1);
