@@ -62,7 +62,6 @@ use tokio::sync::watch;
 pub use dnat::translated_ports;
 pub use docker_ports::PortGuards;
 use keeper::{Report, Request, Wanted};
-pub(crate) use own_table::is_node_local;
 pub use own_table::refused_connections;
 pub use ports::{closed_ports, shut_ports};
 pub use source_ports::SourcePorts;

@@ -20,7 +20,7 @@ use super::features::{self, CONNECTION_COUNT, Feature, RATE, REVERSE_PATH, ZONES
 use super::forwarding::Devices;
 use super::nft::family;
 use super::{Egress, exposed, nfnetlink, nft};
-use crate::repairs;
+use crate::{conntrack, repairs};
 
 /// The node-local addresses.
 pub(super) const INSIDE: [IpNet; 2] = [
@@ -107,9 +107,12 @@ impl OwnTable {
             self.devices.raised.extend(devices_with_accept_ra("1")?);
         }
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
-        if !to_enable.is_empty() || has_closed_more || self.applied != Some((access.clone(), rules)) {
+        if !to_enable.is_empty() || has_closed_more || self.applied != Some((access.clone(), rules.clone())) {
             self.write(access)?;
             self.save();
+            if let Some(Err(error)) = rules.is_none().then(conntrack::forget_untranslated) {
+                warn!(%error, "cannot forget the connections that began without the table; they may hang");
+            }
             let rules =
                 nft::table(TABLE)?.context("another program has removed the agent's table at once")?;
             self.applied = Some((access.clone(), Some(rules)));
@@ -417,11 +420,6 @@ fn source_ports(access: &HostAccess) -> impl Iterator<Item = (String, PortRange)
         access.port_rules.iter().map(|rule| (format!("{} sport {}", rule.protocol, rule.from), rule.to));
     let others = [("tcp", access.tcp_ports), ("udp", access.udp_ports)];
     by_port.chain(others.map(|(protocol, ports)| (format!("meta l4proto {protocol}"), ports)))
-}
-
-/// Whether the host sees an endpoint or an egress client under this address.
-pub(crate) fn is_node_local(address: IpAddr) -> bool {
-    INSIDE.iter().any(|net| net.contains(&address))
 }
 
 /// A kernel without IPv6 has no setting for it.

@@ -53,9 +53,8 @@ impl LocalBans {
         all.filter(move |(node, ban)| !ban.has_ended(now) && !intent.has_lifted(*node, ban))
     }
 
-    /// Takes what these nodes announce now, and returns whether anything has changed. A node that announces nothing keeps its bans
-    /// until they end, as long as it is a member. Those of `me` stay: a worker that returns after its expiry catches up with the
-    /// intent change by change, so for a moment it is no member there.
+    /// Takes what these nodes announce now, and returns whether anything has changed. A member that announces nothing keeps its bans
+    /// until they end. Those of `me` always stay, because a worker that returns after its expiry also replays its own removal.
     pub fn follow(&mut self, me: NodeId, nodes: &[NodeId], intent: &Intent, view: &View, now: u64) -> bool {
         let before = self.0.len();
         self.0.retain(|node, _| *node == me || intent.nodes.contains_key(node));

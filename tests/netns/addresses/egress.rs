@@ -358,6 +358,43 @@ fn nothing_leaves_while_the_address_or_the_holders_rules_are_missing() {
     });
 }
 
+/// As after the holder's boot, or a reload of its firewall.
+#[test]
+fn flows_that_begin_while_the_hosts_rules_are_missing_pass_once_these_are_back() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], site) = (lab.nodes(), Site::start(lab)?);
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        n1.ctl(&[&CREATE[..], &["--constraint", "node.hostname==n1"]].concat())?;
+        let (far, plain) = (lab.attach(n2, "blue", "far", &LABEL)?, lab.attach(n1, "blue", "plain", &[])?);
+        partner.comes_to_serve(&far.netns)?;
+
+        n1.stop()?;
+        let stateful = "flush ruleset
+            table inet own {
+                chain forward {
+                    type filter hook forward priority 0
+                    ct state invalid drop
+                }
+            }";
+        load_nftables(lab, n1, stateful)?;
+        let mut flows = Vec::new();
+        for (protocol, target, egress_ip) in partner.targets().filter(|it| it.0 == Protocol::Udp) {
+            let of_host = egress_ip.is_ipv4().then(|| (&plain, n1.addr()));
+            for (client, source) in std::iter::once((&far, egress_ip)).chain(of_host) {
+                let flow = client.netns.run(|| Conversation::open(protocol, target, TIMEOUT / 20))?;
+                let mut flow = flow.expecting(ExpectedSource::Address(source));
+                ensure!(flow.exchange(b"early").is_err(), "{} reaches {target}", client.netns);
+                flows.push((source, flow));
+            }
+        }
+        n1.start()?;
+        flows.iter_mut().try_for_each(|(source, flow)| {
+            eventually(&format!("the flow leaves from {source}"), TIMEOUT, || flow.exchange(b"late"))
+                .map(drop)
+        })
+    });
+}
+
 #[test]
 fn a_bridge_is_no_way_past_the_address_but_serves_its_neighbours_and_clients() {
     Lab::run(Topology::of(1), |lab| {
