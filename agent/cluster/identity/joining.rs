@@ -3,16 +3,14 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::version::TLS13;
-use rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore};
 
-use super::{CaDigest, Identity, IdentityError, tls::provider};
+use super::tls::{provider, verify_signatures};
+use super::{CaDigest, Identity, IdentityError};
 
 /// TLS settings for a client without a certificate. It accepts a server if the server's chain contains the CA
 /// certificate with the digest `ca`, and if this CA signed the server's certificate. Otherwise the handshake fails with
@@ -38,15 +36,12 @@ fn trusting(ca: CaDigest) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>
     Ok(ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(DigestVerifier { ca, provider: provider() })))
+        .with_custom_certificate_verifier(Arc::new(DigestVerifier(ca))))
 }
 
 /// Accepts servers whose certificate was signed by the CA with a known digest.
 #[derive(Debug)]
-struct DigestVerifier {
-    ca: CaDigest,
-    provider: Arc<CryptoProvider>,
-}
+struct DigestVerifier(CaDigest);
 
 impl ServerCertVerifier for DigestVerifier {
     fn verify_server_cert(
@@ -59,37 +54,15 @@ impl ServerCertVerifier for DigestVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let ca = intermediates
             .iter()
-            .find(|certificate| CaDigest::of(certificate) == self.ca)
+            .find(|certificate| CaDigest::of(certificate) == self.0)
             .ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?
             .verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    verify_signatures!();
 }

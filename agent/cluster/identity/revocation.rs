@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use overlay_api::model::NodeId;
 use parking_lot::RwLock;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DistinguishedName, Error};
 
 use super::certificate::node_of;
+use super::tls::verify_signatures;
 use super::{ForeignCluster, NodeCertificate};
 
 /// The nodes that were removed from the cluster, as far as this node knows, and whether this host must not speak for its own
@@ -67,33 +68,6 @@ pub(super) struct RevocationVerifier<V: ?Sized> {
     pub(super) inner: Arc<V>,
 }
 
-/// The methods that the traits for servers and for clients have alike.
-macro_rules! signatures_by_inner {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.verify_tls12_signature(message, certificate, signature)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.verify_tls13_signature(message, certificate, signature)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.inner.supported_verify_schemes()
-        }
-    };
-}
-
 impl ServerCertVerifier for RevocationVerifier<dyn ServerCertVerifier> {
     fn verify_server_cert(
         &self,
@@ -111,7 +85,7 @@ impl ServerCertVerifier for RevocationVerifier<dyn ServerCertVerifier> {
         self.revoked.check(end_entity).map(|()| verified)
     }
 
-    signatures_by_inner!();
+    verify_signatures!();
 }
 
 impl ClientCertVerifier for RevocationVerifier<dyn ClientCertVerifier> {
@@ -134,5 +108,5 @@ impl ClientCertVerifier for RevocationVerifier<dyn ClientCertVerifier> {
         self.revoked.check(end_entity).map(|()| verified)
     }
 
-    signatures_by_inner!();
+    verify_signatures!();
 }

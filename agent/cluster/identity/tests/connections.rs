@@ -8,9 +8,11 @@ use overlay_api::model::Level;
 use overlay_core::cluster::intent::{CaKeys, Cluster, GossipKeys, Intent};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::ServerName;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
+use crate::identity::tls::provider;
 
 fn credentials(authority: &Authority, n: u8, manager: bool) -> Arc<Credentials> {
     let node = NodeId::from_bytes([n; 16]);
@@ -152,6 +154,34 @@ async fn a_certificate_of_another_ca_is_rejected_by_clients_and_servers() {
     stranger.update_trust(&intent_trusting(&ours, None)).unwrap();
     assert!(connect(&member, &stranger, server_name()).await.0.is_err());
     assert!(connect(&stranger, &member, server_name()).await.1.is_err());
+}
+
+#[tokio::test]
+async fn a_certificate_without_its_key_is_rejected_by_clients_servers_and_joiners() {
+    let authority = Authority::new("test").unwrap();
+    let (member, owner) = (credentials(&authority, 1, true), identity(&authority, true));
+    let joiner = joining_client_config(authority.digest().unwrap()).unwrap();
+    for (holder, is_owner) in [(&owner, true), (&identity(&authority, true), false)] {
+        let key = provider().key_provider.load_private_key(holder.private_key().unwrap()).unwrap();
+        let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(owner.decoded_chain().unwrap(), key)));
+        let mut client = (*member.client_config()).clone();
+        let mut server = (*member.server_config(ClientCertificate::Optional)).clone();
+        (client.client_auth_cert_resolver, server.cert_resolver) = (shown.clone(), shown);
+        let server = Arc::new(server);
+        for (client, server) in [
+            (member.client_config(), server.clone()),
+            (joiner.clone(), server),
+            (Arc::new(client), member.server_config(ClientCertificate::Required)),
+        ] {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let connecting = TlsConnector::from(client).connect(server_name(), near);
+            let (connected, accepted) = tokio::join!(connecting, TlsAcceptor::from(server).accept(far));
+            match connected.and(accepted) {
+                Ok(_) => assert!(is_owner),
+                Err(error) => assert!(!is_owner && error.to_string().contains("BadSignature"), "{error}"),
+            }
+        }
+    }
 }
 
 /// Nothing renews a CA. It is a trust anchor, whose validity is no input of the check (RFC 5280, section 6.1.1).
