@@ -17,6 +17,7 @@ mod long_names;
 #[cfg(feature = "long")]
 mod long_stale;
 mod memory;
+mod moves;
 mod names;
 mod passes;
 mod paths;

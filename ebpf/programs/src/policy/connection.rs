@@ -42,7 +42,7 @@ pub(super) fn check(
         return unless_enforced(reason);
     }
     set_key(packet, device, way as u8 & judged::DIRECTION);
-    let judged = match follow_connection(packet, device, way) {
+    let judged = match follow_connection(packet, device, way, backend) {
         0 if packet.is_icmp_error() => return unless_enforced(DropReason::UnknownError),
         0 => match find_stream(packet, way) {
             stream::NEW => {
@@ -109,7 +109,7 @@ fn set_key(packet: &mut PacketContext, device: u32, direction: u8) {
 /// This and the next functions without a mangled name are [global](crate::packet::global), so the kernel verifies each only once.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u32) -> u32 {
+extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u32, backend: u32) -> u32 {
     // SAFETY: the caller lends the spare context.
     let Some(packet) = (unsafe { context::spare_of_caller(packet) }) else { return 0 };
     let transport = &packet.transport;
@@ -121,11 +121,18 @@ extern "C" fn follow_connection(packet: *mut PacketContext, device: u32, way: u3
     };
     if starts_anew(found, transport, way) {
         return 0;
+    } else if way as u8 & judged::DIRECTION == direction::IN && peer::is_former_backend(packet, found) {
+        return judged::DENIED.into();
     }
-    let correction = peer::correction(packet, found, way);
+    let moved = peer::new_backend(&packet.key, found, backend);
+    let correction = moved.map(|_| peer::ENDPOINT).or_else(|| peer::correction(packet, found, way));
     if found.generation != super::generation() || correction.is_some() {
         // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
         unsafe { core::ptr::copy_nonoverlapping(&raw const found.flow, &raw mut packet.flow, 1) };
+        if let Some(address) = moved {
+            packet.flow.address = address.copy_by_words();
+            packet.flow.judged = found.judged & !(judged::DIRECTION | judged::OWN) | direction::OUT;
+        }
         if let Some(peer) = correction {
             peer::note(&mut packet.flow, peer);
         }
@@ -268,11 +275,7 @@ extern "C" fn draft_connection(packet: *mut PacketContext, way: u32, opener: u8,
 
 #[inline(never)]
 fn set_flow(packet: &mut PacketContext, guard: &Guard, opener: u8, peer: u32, backend: u32) {
-    let address = match maps::backend(backend).filter(|_| backend != 0) {
-        Some(backend) if packet.key.destination.is_v4() => &backend.ip4,
-        Some(backend) => &backend.ip6,
-        None => &packet.key.destination,
-    };
+    let address = peer::backend_address(&packet.key, backend).unwrap_or(&packet.key.destination);
     packet.flow = flow::new(&packet.transport, (0, 0), (address.copy_by_words(), 0));
     packet.flow.judged = opener;
     peer::note(&mut packet.flow, peer);

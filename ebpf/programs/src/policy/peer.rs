@@ -1,10 +1,9 @@
 //! Tells who the other end of a connection is. An address alone proves nothing: clients outside may have that of an endpoint, and
 //! NAT gives others that of the host. So each packet's frame may correct what its flow has assumed.
 
-use overlay_abi::Mac;
-use overlay_abi::gateway_mac;
-use overlay_abi::policies::{Guard, direction, judged, origin};
-use overlay_abi::services::{Flow, scope};
+use overlay_abi::policies::{Guard, direction, judged, mode, origin};
+use overlay_abi::services::{Flow, FlowKey, scope};
+use overlay_abi::{Address, Mac, gateway_mac};
 use overlay_packet::ethernet;
 
 use super::{FORWARDED, with_guard};
@@ -78,6 +77,33 @@ pub fn is_in_network(guard: &Guard, mac: &Mac) -> bool {
 pub fn backend(packet: &mut PacketContext) -> u32 {
     let slot = find_service_flow(packet, scope::VIP);
     if slot == NO_FLOW { 0 } else { slot }
+}
+
+/// The address of the backend in a slot, in the family of the key. The slot 0 has none.
+#[inline(always)]
+pub fn backend_address(key: &FlowKey, slot: u32) -> Option<&'static Address> {
+    let backend = if slot == 0 { None } else { maps::backend(slot) }?;
+    Some(if key.destination.is_v4() { &backend.ip4 } else { &backend.ip6 })
+}
+
+/// The address of a packet's backend, if its flow was judged for another end. A UDP stream can move, and so can a repeated SYN.
+#[inline(never)]
+pub fn new_backend(key: &FlowKey, flow: &Flow, slot: u32) -> Option<&'static Address> {
+    let answers_itself =
+        || flow.judged & judged::OWN != 0 && maps::backend(slot).is_some_and(|it| it.ifindex == key.vni);
+    backend_address(key, slot).filter(|address| **address != flow.address && !answers_itself())
+}
+
+/// Whether a packet that needs a rule to enter comes from a backend that its flow has left. The verdict is not for that one.
+#[inline(never)]
+pub fn is_former_backend(packet: &PacketContext, flow: &Flow) -> bool {
+    let sender = &packet.headers.ethernet.source;
+    let is_stranger = |guard: &Guard| {
+        guard.modes[usize::from(direction::IN)] == mode::ENFORCE
+            && is_in_network(guard, sender)
+            && maps::neighbour(guard.vni, flow.address.copy_by_words()).is_some_and(|mac| mac != sender)
+    };
+    flow.address != packet.key.destination && super::guard(packet.key.vni).is_some_and(is_stranger)
 }
 
 /// Whether the other end has asked a published port.
