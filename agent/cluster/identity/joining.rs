@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 
-use super::tls::{provider, verify_signatures};
+use super::provider::{provider, verify_signatures};
+use super::tls::client_with;
 use super::{CaDigest, Identity, IdentityError};
 
 /// TLS settings for a client without a certificate. It accepts a server if the server's chain contains the CA
@@ -19,7 +19,7 @@ use super::{CaDigest, Identity, IdentityError};
 /// # Errors
 /// None in practice, since the crypto provider supports TLS 1.3.
 pub fn joining_client_config(ca: CaDigest) -> Result<Arc<ClientConfig>, IdentityError> {
-    Ok(Arc::new(trusting(ca)?.with_no_client_auth()))
+    Ok(Arc::new(client_with(DigestVerifier(ca))?.with_no_client_auth()))
 }
 
 impl Identity {
@@ -28,15 +28,9 @@ impl Identity {
     /// # Errors
     /// The certificate and the private key do not match.
     pub fn client_config_trusting(&self, ca: CaDigest) -> Result<Arc<ClientConfig>, IdentityError> {
-        Ok(Arc::new(trusting(ca)?.with_client_auth_cert(self.decoded_chain()?, self.private_key()?)?))
+        let builder = client_with(DigestVerifier(ca))?;
+        Ok(Arc::new(builder.with_client_auth_cert(self.decoded_chain()?, self.private_key()?)?))
     }
-}
-
-fn trusting(ca: CaDigest) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, IdentityError> {
-    Ok(ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(DigestVerifier(ca))))
 }
 
 /// Accepts servers whose certificate was signed by the CA with a known digest.

@@ -1,9 +1,7 @@
 //! The identity of nodes: the cluster's CA, the nodes' certificates, the join token, and the TLS settings made from
 //! them.
 //!
-//! TLS connections use version 1.3 and the `ring` crypto provider only. This module passes the provider explicitly and
-//! never installs or reads the process-wide default. Private keys and secrets never appear in a `Debug` output, an
-//! error or a log.
+//! TLS connections use version 1.3 only. Private keys and secrets never appear in a `Debug` output, an error or a log.
 //!
 //! | module | is |
 //! |---|---|
@@ -13,6 +11,7 @@
 //! | `foreign` | recognises peers of other clusters |
 //! | `joining` | TLS settings of a node that has no certificate yet |
 //! | `proof` | shows that a node has the key of a certificate that has expired |
+//! | `provider` | the crypto provider, and the check of a handshake's signature |
 //! | `revocation` | rejects removed nodes during the handshake |
 //! | `tls` | TLS settings of a member |
 //! | `token` | the join token |
@@ -23,6 +22,7 @@ mod credentials;
 mod foreign;
 mod joining;
 mod proof;
+mod provider;
 mod revocation;
 mod tls;
 mod token;

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::server::WebPkiClientVerifier;
 use serde::{Deserialize, Serialize};
 
-use super::tls::provider;
+use super::provider::provider;
 use super::{Identity, IdentityError, NodeCertificate};
 
 /// The start of the signed text. Nothing that TLS signs with the same key starts like this.

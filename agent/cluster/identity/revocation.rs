@@ -12,7 +12,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DistinguishedName, Error};
 
 use super::certificate::node_of;
-use super::tls::verify_signatures;
+use super::provider::verify_signatures;
 use super::{ForeignCluster, NodeCertificate};
 
 /// The nodes that were removed from the cluster, as far as this node knows, and whether this host must not speak for its own

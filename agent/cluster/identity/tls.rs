@@ -6,7 +6,6 @@ use std::sync::Arc;
 use overlay_api::model::NodeId;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WantsClientCert, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
@@ -14,6 +13,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 
+use super::provider::provider;
 use super::revocation::{RevocationVerifier, RevokedNodes};
 use super::{Identity, IdentityError, MANAGER_NAME, SERVER_NAME};
 
@@ -61,14 +61,11 @@ impl Identity {
             ClientCertificate::Optional => verifier.allow_unauthenticated(),
         };
         let inner: Arc<dyn ClientCertVerifier> = verifier.build()?;
+        let (revoked, own) = (revoked.clone(), self.leaf()?);
+        let verifier = RevocationVerifier { revoked, own, excused: BTreeSet::new(), inner };
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::new(RevocationVerifier {
-                revoked: revoked.clone(),
-                own: self.leaf()?,
-                excused: BTreeSet::new(),
-                inner,
-            }))
+            .with_client_cert_verifier(Arc::new(verifier))
             .with_single_cert(self.decoded_chain()?, self.private_key()?)?;
         // Sessions cannot be resumed: a resumed session skips the certificate check, and the client's certificate may
         // have expired or been revoked since.
@@ -92,14 +89,10 @@ impl Identity {
         &self,
         revoked: &RevokedNodes,
         excused: BTreeSet<NodeId>,
-    ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, IdentityError> {
+    ) -> Result<ClientBuilder, IdentityError> {
         let inner: Arc<dyn ServerCertVerifier> =
             WebPkiServerVerifier::builder_with_provider(self.roots()?, provider()).build()?;
-        let verifier = RevocationVerifier { revoked: revoked.clone(), own: self.leaf()?, excused, inner };
-        Ok(ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier)))
+        client_with(RevocationVerifier { revoked: revoked.clone(), own: self.leaf()?, excused, inner })
     }
 
     pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
@@ -109,6 +102,13 @@ impl Identity {
         }
         Ok(Arc::new(roots))
     }
+}
+
+type ClientBuilder = ConfigBuilder<ClientConfig, WantsClientCert>;
+
+pub(super) fn client_with(check: impl ServerCertVerifier + 'static) -> Result<ClientBuilder, IdentityError> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(check)))
 }
 
 /// The name that a client verifies when it connects to any node.
@@ -125,31 +125,3 @@ fn constant(name: &'static str) -> ServerName<'static> {
     #[allow(clippy::expect_used, reason = "the name is constant, and every test that connects uses it")]
     ServerName::try_from(name).expect("a DNS name")
 }
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
-/// The methods that all verifiers of servers and of clients have alike. They check a handshake's signature as rustls's own do.
-macro_rules! verify_signatures {
-    () => {
-        verify_signatures!(verify_tls12_signature);
-        verify_signatures!(verify_tls13_signature);
-
-        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            super::tls::provider().signature_verification_algorithms.supported_schemes()
-        }
-    };
-    ($method:ident) => {
-        fn $method(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &rustls::DigitallySignedStruct,
-        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            let algorithms = super::tls::provider().signature_verification_algorithms;
-            rustls::crypto::$method(message, certificate, signature, &algorithms)
-        }
-    };
-}
-pub(super) use verify_signatures;

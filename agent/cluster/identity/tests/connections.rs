@@ -12,7 +12,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
-use crate::identity::tls::provider;
+use crate::identity::provider::provider;
 
 fn credentials(authority: &Authority, n: u8, manager: bool) -> Arc<Credentials> {
     let node = NodeId::from_bytes([n; 16]);
