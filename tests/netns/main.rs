@@ -7,6 +7,7 @@ mod cluster;
 mod containers;
 mod datapath;
 mod diagnosis;
+mod dual_stack;
 #[cfg(any(feature = "runtimes", feature = "kernels"))]
 mod first_hour;
 mod hints;

@@ -2,33 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay_harness::{Lab, Netns, Topology, eventually, fails_with, is_unanswered, socket};
-use socket2::{Domain, Socket, Type};
+use overlay_harness::{Lab, Topology, eventually, fails_with, is_unanswered};
 
 use super::{Container, create_service, policy, wait_for_connections};
+use crate::dual_stack::{bind, connect_from, mapped};
 use crate::steps::{TIMEOUT, create_network};
 
 const MOMENT: Duration = Duration::from_millis(300);
-
-fn bind(netns: &Netns, port: u16) -> Result<UdpSocket> {
-    let socket = netns.run(|| socket::bind_udp((Ipv6Addr::UNSPECIFIED, port)))?;
-    socket.set_read_timeout(Some(MOMENT))?;
-    Ok(socket)
-}
-
-/// Connects from the same port each time, so that the SYN looks like a repeated one.
-fn connect(netns: &Netns, server: SocketAddr) -> Result<()> {
-    netns.run(|| {
-        let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 20_000)).into())?;
-        Ok(socket.connect_timeout(&server.into(), MOMENT)?)
-    })
-}
 
 #[test]
 fn a_flow_is_judged_for_the_backend_that_it_has_now() {
@@ -45,15 +29,12 @@ fn a_flow_is_judged_for_the_backend_that_it_has_now() {
         let api = Container::start(lab, n1, "api", &[])?;
         let backend = |node, name| -> Result<_> {
             let container = Container::start(lab, node, name, &["--service", "db"])?;
-            Ok((bind(&container.netns, 82)?, container))
+            Ok((bind(&container.netns, 82, MOMENT)?, container))
         };
-        let mapped = |vip: &IpAddr| match *vip {
-            IpAddr::V4(vip) => vip.to_ipv6_mapped(),
-            IpAddr::V6(vip) => vip,
-        };
-        let (client, vips) = (bind(&api.netns, 0)?, Vec::from_iter(vips.iter().map(mapped)));
-        let send = || vips.iter().try_for_each(|vip| client.send_to(b"?", (*vip, 82)).map(drop));
-        let connect_to = |vip: &Ipv6Addr| connect(&api.netns, (*vip, 80).into());
+        let client = bind(&api.netns, 0, MOMENT)?;
+        let send = || vips.iter().try_for_each(|vip| client.send_to(b"?", mapped(*vip, 82)).map(drop));
+        // The port is the same each time, so that the SYN looks like a repeated one.
+        let connect_to = |vip: &IpAddr| connect_from(&api.netns, 20_000, mapped(*vip, 80), MOMENT).map(drop);
         let no_syn_arrives = || {
             vips.iter().try_for_each(|vip| {
                 ensure!(is_unanswered(connect_to(vip))?, "a backend of {vip} has answered");

@@ -1,27 +1,18 @@
 //! The source ports with which containers leave. Behind Docker's bridge, a free port stays as it is.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay_harness::{ExternalNetwork, Lab, Netns, Topology, eventually, socket};
-use socket2::{Domain, Socket, Type};
+use overlay_harness::{ExternalNetwork, Lab, Topology, eventually, socket};
 
 use super::{Hook, TARGET_PORT, cluster_with_client, create_service};
+use crate::dual_stack::{bind, connect_from, mapped};
 use crate::steps::TIMEOUT;
 
+const WAIT: Duration = TIMEOUT.checked_div(10).unwrap();
 const SIP: u16 = 5060;
 const FLOATING: [&str; 2] = ["198.51.100.50", "2001:db8::50"];
-
-fn bind(netns: &Netns, port: u16) -> Result<UdpSocket> {
-    let socket = netns.run(|| socket::bind_udp((Ipv6Addr::UNSPECIFIED, port)))?;
-    socket.set_read_timeout(Some(TIMEOUT / 10))?;
-    Ok(socket)
-}
-
-/// The address as a socket of both families takes it.
-fn mapped(address: IpAddr, port: u16) -> SocketAddr {
-    SocketAddr::new(if let IpAddr::V4(v4) = address { v4.to_ipv6_mapped().into() } else { address }, port)
-}
 
 /// Skips the answers of other partners, which may have come to this backend while an address moved.
 fn await_answer(server: &UdpSocket, partner: SocketAddr) -> Result<()> {
@@ -32,7 +23,7 @@ fn await_answer(server: &UdpSocket, partner: SocketAddr) -> Result<()> {
 /// Sends to a new port outside, and checks that the answers come back. Returns the source that was seen there, in each family.
 fn call(server: &UdpSocket, external: &ExternalNetwork) -> Result<[SocketAddr; 2]> {
     let call = |ipv6| {
-        let partner = bind(external.client(), 0)?;
+        let partner = bind(external.client(), 0, WAIT)?;
         let to = mapped(external.address(ipv6), partner.local_addr()?.port());
         let mut sources = Vec::new();
         for _ in 0..3 {
@@ -82,11 +73,11 @@ fn speaks_first(lab: &Lab) -> Result<()> {
     n1.ctl(&["service", "create", "pbx", "--network=blue", "--publish=5060:5060/udp", "--health=none"])?;
     let attach = |node, name| lab.attach(node, "blue", name, &["--service=pbx"]);
     let backends = [attach(n2, "a")?, attach(n2, "b")?, attach(n1, "c")?];
-    let [a, b, _c] = [0, 1, 2].map(|n| bind(&backends[n].netns, SIP));
+    let [a, b, _c] = [0, 1, 2].map(|n| bind(&backends[n].netns, SIP, WAIT));
     let (a, b, own) = (a?, b?, [false, true].map(|ipv6| n2.address(ipv6)));
     expect_published(&a, &external, own).and(expect_published(&b, &external, own))?;
     let stranger = lab.attach(n2, "blue", "stranger", &[])?;
-    expect_other_port(&bind(&stranger.netns, SIP)?, &external)?;
+    expect_other_port(&bind(&stranger.netns, SIP, WAIT)?, &external)?;
 
     // The port would not admit the answer.
     n1.ctl(&["service", "update", "pbx", "--allow-from=203.0.113.0/24"])?;
@@ -111,7 +102,7 @@ fn speaks_first(lab: &Lab) -> Result<()> {
         eventually("the address moves", 2 * TIMEOUT, || n1.ctl(&["address", "move", "out", holder.name()]))?;
         expect_published(&a, &external, floating)?;
     }
-    let (list, to) = (bind(external.client(), 7000)?, mapped(external.address(false), 7000));
+    let (list, to) = (bind(external.client(), 7000, WAIT)?, mapped(external.address(false), 7000));
     ensure!(heartbeat(&a, &list, to)? == SIP && heartbeat(&b, &list, to)? != SIP);
     expect_published(&b, &external, floating)
 }
@@ -121,13 +112,13 @@ fn a_server_that_speaks_first_learns_the_mtu_of_the_path() {
     Lab::run(Topology::of(1), |lab| {
         let (external, [n1]) = (cluster_with_client(lab)?, lab.nodes());
         n1.ctl(&["service", "create", "pbx", "--network=blue", "--publish=5060:5060/udp", "--health=none"])?;
-        let server = bind(&lab.attach(n1, "blue", "a", &["--service=pbx"])?.netns, SIP)?;
+        let server = bind(&lab.attach(n1, "blue", "a", &["--service=pbx"])?.netns, SIP, WAIT)?;
         expect_published(&server, &external, [false, true].map(|ipv6| n1.address(ipv6)))?;
         let learns = |mtu: u16| {
             external.narrow_path(mtu)?;
             let large = vec![0; mtu.into()];
             [false, true].into_iter().try_for_each(|ipv6| {
-                let partner = bind(external.client(), 7000 + mtu + u16::from(ipv6))?;
+                let partner = bind(external.client(), 7000 + mtu + u16::from(ipv6), WAIT)?;
                 let to = mapped(external.address(ipv6), partner.local_addr()?.port());
                 eventually(&format!("{mtu} bytes reach {to}"), TIMEOUT, || {
                     server.send_to(&large, to)?;
@@ -160,8 +151,8 @@ fn one_of_two_backends_has_the_port_towards_a_partner_and_the_other_one_inherits
         let (external, [n1]) = (cluster_with_client(lab)?, lab.nodes());
         n1.ctl(&["service", "create", "game", "--network=blue", "--health=none"])?;
         let [first, second] = ["a", "b"].map(|name| lab.attach(n1, "blue", name, &["--service=game"]));
-        let (a, b) = (bind(&first?.netns, SIP)?, bind(&second?.netns, SIP)?);
-        let lists = [bind(external.client(), 7000)?, bind(external.client(), 7001)?];
+        let (a, b) = (bind(&first?.netns, SIP, WAIT)?, bind(&second?.netns, SIP, WAIT)?);
+        let lists = [bind(external.client(), 7000, WAIT)?, bind(external.client(), 7001, WAIT)?];
         let beat = |server, number: usize| {
             heartbeat(server, &lists[number], mapped(external.address(number == 1), 7000 + number as u16))
         };
@@ -181,16 +172,6 @@ fn one_of_two_backends_has_the_port_towards_a_partner_and_the_other_one_inherits
     });
 }
 
-fn connect_from(netns: &Netns, port: u16, to: SocketAddr) -> Result<Socket> {
-    netns.run(|| {
-        let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())?;
-        socket.connect_timeout(&to.into(), TIMEOUT / 5)?;
-        Ok(socket)
-    })
-}
-
 #[test]
 fn a_free_port_stays_as_it_is_and_a_low_one_stays_low() {
     Lab::run(Topology::of(2), |lab| {
@@ -200,7 +181,7 @@ fn a_free_port_stays_as_it_is_and_a_low_one_stays_low() {
         let web = lab.attach(n2, "blue", "web1", &["--service=web"])?;
         let other = lab.attach(n2, "blue", "other", &[])?;
         for port in [500, 4500] {
-            let socket = bind(&other.netns, port)?;
+            let socket = bind(&other.netns, port, WAIT)?;
             let sources = eventually("a datagram leaves", TIMEOUT, || call(&socket, &external))?;
             ensure!(sources.map(|it| it.port()) == [port; 2], "{sources:?}");
         }
@@ -209,7 +190,7 @@ fn a_free_port_stays_as_it_is_and_a_low_one_stays_low() {
         for ipv6 in [false, true] {
             // The second one finds its port taken, and the third one's is published.
             let ports = [(&other, 800), (&web, 800), (&other, 700)].map(|(from, port)| {
-                let client = connect_from(&from.netns, port, mapped(external.address(ipv6), 2049))?;
+                let client = connect_from(&from.netns, port, mapped(external.address(ipv6), 2049), 2 * WAIT)?;
                 anyhow::Ok((nfs.accept()?, client))
             });
             let open = ports.into_iter().collect::<Result<Vec<_>>>()?;
@@ -217,8 +198,9 @@ fn a_free_port_stays_as_it_is_and_a_low_one_stays_low() {
             ensure!(ports[0] == 800 && ports.iter().all(|port| *port < 1024 && *port != 700), "{ports:?}");
 
             let published = mapped(n1.address(ipv6), 8080);
-            let _client =
-                eventually("the host connects", TIMEOUT, || connect_from(n1.netns(), 800, published))?;
+            let _client = eventually("the host connects", TIMEOUT, || {
+                connect_from(n1.netns(), 800, published, 2 * WAIT)
+            })?;
             let source = backend.accept()?.1;
             ensure!(source.port() == 800, "{source}");
         }
